@@ -1,7 +1,7 @@
 //! Measures the cost of authentication, and of offloading it to another core. Frame MACs, signing and
 //! verification each run inline (fused) and on a second thread behind a `base::ring` (separate). The last
-//! case is the agent that opens frames and verifies their signatures on a dedicated core, as in a node, with
-//! frames handed over in batches.
+//! case runs the `open` agent, which checks frames and verifies their signatures, on a dedicated core as in a
+//! node, with frames handed over in batches.
 //!
 //! `cargo bench --bench authenticators` runs it in full. Without `--bench` it runs small, as a test. The
 //! printed hash shows that both variants computed the same.
@@ -93,9 +93,9 @@ fn first(bytes: &[u8]) -> u64 {
 
 /// Runs the work inline. Returns the combined result and the nanoseconds per item.
 fn fused(count: usize, work: impl Fn(usize) -> u64) -> (u64, f64) {
-    let begun = Instant::now();
+    let started = Instant::now();
     let sum = (0..count).fold(0u64, |sum, number| sum.wrapping_add(work(number)));
-    (sum, begun.elapsed().as_nanos() as f64 / count as f64)
+    (sum, started.elapsed().as_nanos() as f64 / count as f64)
 }
 
 /// Sends each item to a second thread and receives its result. Both threads take all available items at once.
@@ -117,7 +117,7 @@ fn separate(count: usize, work: impl Fn(usize) -> u64 + Send) -> (u64, f64) {
                 done += 1;
             }
         });
-        let (begun, mut sum, mut sent, mut got) = (Instant::now(), 0u64, 0, 0);
+        let (started, mut sum, mut sent, mut got) = (Instant::now(), 0u64, 0, 0);
         while got < count {
             let before = sent + got;
             while sent < count && ask.push(sent).is_ok() {
@@ -131,7 +131,7 @@ fn separate(count: usize, work: impl Fn(usize) -> u64 + Send) -> (u64, f64) {
                 std::thread::yield_now();
             }
         }
-        (sum, begun.elapsed().as_nanos() as f64 / count as f64)
+        (sum, started.elapsed().as_nanos() as f64 / count as f64)
     })
 }
 
@@ -177,7 +177,7 @@ fn time_verification(count: usize, signed: usize) -> (usize, f64) {
                 }
             }
         });
-        let (begun, mut got, mut held) = (Instant::now(), 0, 0);
+        let (started, mut got, mut held) = (Instant::now(), 0, 0);
         while got < all {
             while rx.space() != 0
                 && let Some(frame) = frames.next()
@@ -189,7 +189,7 @@ fn time_verification(count: usize, signed: usize) -> (usize, f64) {
                 None => std::thread::yield_now(),
             }
         }
-        (held, begun.elapsed().as_nanos() as f64 / all as f64)
+        (held, started.elapsed().as_nanos() as f64 / all as f64)
     })
 }
 

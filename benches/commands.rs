@@ -17,16 +17,16 @@ use std::time::Instant;
 /// Sends one pipeline on every connection. Returns the nanoseconds to gather the commands, to close the
 /// batches, and to reply.
 fn turn(front_end: &mut FrontEnd, hash: &mut blake3::Hasher) -> [u64; 3] {
-    let begun = Instant::now();
+    let started = Instant::now();
     front_end.receive();
-    let gathered = begun.elapsed();
-    let begun = Instant::now();
+    let gathered = started.elapsed();
+    let started = Instant::now();
     front_end.close_batches();
-    let closed = begun.elapsed();
+    let closed = started.elapsed();
     front_end.execute(hash);
-    let begun = Instant::now();
+    let started = Instant::now();
     front_end.send_replies();
-    [gathered, closed, begun.elapsed()].map(|took| took.as_nanos() as u64)
+    [gathered, closed, started.elapsed()].map(|took| took.as_nanos() as u64)
 }
 
 /// Returns the median of `rounds`, per command.
@@ -59,7 +59,7 @@ fn steps(name: &str, argv: &[&[u8]], rounds: usize) {
     for copies in [false, true] {
         for _ in 0..rounds {
             out.clear();
-            let begun = Instant::now();
+            let started = Instant::now();
             let mut rest = black_box(&bytes[..]);
             while let Ok(Parsed::Command { used }) = parser.parse(rest, &limits) {
                 let found = table::find(parser.arg(rest, 0));
@@ -71,7 +71,7 @@ fn steps(name: &str, argv: &[&[u8]], rounds: usize) {
                 }
                 rest = &rest[used..];
             }
-            (if copies { &mut copying } else { &mut parsing }).push(begun.elapsed().as_nanos() as u64);
+            (if copies { &mut copying } else { &mut parsing }).push(started.elapsed().as_nanos() as u64);
         }
     }
     assert_eq!(count, 2 * rounds * COMMANDS);

@@ -59,16 +59,16 @@ async fn load(engine: &ConsensusEngine, duration: Duration) -> Result<f64, Error
             .expect("it is memory");
         engine.propose(command, "bench")
     };
-    let (begun, mut done) = (Instant::now(), 0u64);
+    let (started, mut done) = (Instant::now(), 0u64);
     let mut in_flight: VecDeque<_> = (0..IN_FLIGHT).map(|_| propose()).collect();
     while let Some(oldest) = in_flight.pop_front() {
         oldest.await?;
         done += 1;
-        if begun.elapsed() < duration {
+        if started.elapsed() < duration {
             in_flight.push_back(propose());
         }
     }
-    Ok(done as f64 / begun.elapsed().as_secs_f64())
+    Ok(done as f64 / started.elapsed().as_secs_f64())
 }
 
 /// The defaults of `quorate bench` are this load. Its nodes store their data where the engines did.

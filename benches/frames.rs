@@ -1,4 +1,5 @@
-//! Measures sealing and opening a frame. It prints the nanoseconds of each, and a hash of the output.
+//! Measures sealing a peer frame (adding its MAC, and optionally encrypting it) and opening it again. It
+//! prints the nanoseconds of each, and a hash of the output.
 //!
 //! `cargo bench --bench frames` runs it in full. Without `--bench` it runs small, as a test.
 
@@ -24,17 +25,17 @@ fn measure(name: &str, message: &Message, messages: usize, encrypt: bool, rounds
     let (mut sealing, mut opening, mut out) = (Vec::new(), Vec::new(), Vec::new());
     let (mut hash, mut size) = (blake3::Hasher::new(), 0);
     for _ in 0..rounds {
-        let begun = Instant::now();
+        let started = Instant::now();
         for _ in 0..messages {
             sealer.push(Priority::Bulk, GroupId(1), black_box(message)).expect("it fits");
         }
         let sealed = sealer.seal(Priority::Bulk);
-        sealing.push(begun.elapsed().as_nanos() as u64);
+        sealing.push(started.elapsed().as_nanos() as u64);
         size = sealed.bytes;
         let frame = aligned(&sealed);
-        let begun = Instant::now();
+        let started = Instant::now();
         opener.open(black_box(frame), &mut out).expect("it is authentic");
-        opening.push(begun.elapsed().as_nanos() as u64);
+        opening.push(started.elapsed().as_nanos() as u64);
         assert_eq!(out.len(), messages);
         out.drain(..).for_each(|opened| {
             hash.update(&opened.group.0.to_le_bytes());

@@ -190,7 +190,7 @@ fn store_enqueue(count: u64) -> u64 {
     count
 }
 
-/// One operation: a turn is appended to a JSON document with 5,000 or more.
+/// One operation: a chat turn is appended to a JSON document that already has 5,000 or more.
 fn store_json(count: u64) -> u64 {
     const TURNS: usize = 5_000;
     let mut store = filled(0).starting_at(level::NEWEST, Default::default());
@@ -263,7 +263,8 @@ fn store_get(count: u64) -> u64 {
     (batches.len() * BATCH) as u64
 }
 
-/// The simulator's stand-in signatures keep Ed25519 from hiding the cost of the protocol.
+/// Returns four PBFT cores. They use the simulator's cheap fake signatures, so that Ed25519 does not hide the
+/// cost of the protocol.
 fn pbft_quartet() -> Group<Pbft> {
     let options = pbft::Options::default();
     let core = |me: u8| Pbft::new(pbft_cluster::setup(NodeId(me), 4, 1, &options), Instant::ZERO);

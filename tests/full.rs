@@ -44,7 +44,8 @@ const STEP: usize = 20;
 const SEEDS: u64 = 20;
 const SEEDS_MAX: u64 = 800;
 
-/// Runs consecutive seeds, none of which may violate a property. The sample grows until it covers every situation that is not `rare`.
+/// Runs consecutive seeds, none of which may violate a property. Seeds are added until the runs have reached
+/// every situation that coverage tracks, except the `rare` ones.
 fn assert_no_violation(protocol: ProtocolName, rare: &[Reached]) {
     let (first, count) = (setting("QUORATE_FULL_SEED", 1), setting("QUORATE_FULL_SEEDS", SEEDS));
     let events = setting("QUORATE_FULL_EVENTS", 6_000);
@@ -59,7 +60,7 @@ fn assert_no_violation(protocol: ProtocolName, rare: &[Reached]) {
         let missing = coverage.missing(SimLevel::Two, protocol).into_iter();
         never = missing.filter(|what| !rare.contains(what)).map(Reached::name).collect();
         println!("{size} seeds from {first} miss {never:?}");
-        // A shorter run repeats a finding, and need not cover everything.
+        // A run with fewer seeds or events is meant to reproduce a finding, and need not cover everything.
         if never.is_empty() || count < SEEDS || events < 6_000 {
             return;
         }
@@ -69,7 +70,8 @@ fn assert_no_violation(protocol: ProtocolName, rare: &[Reached]) {
 
 #[test]
 fn whole_nodes_violate_no_property_under_random_faults() {
-    // The mirror repairs most damage, so the next test makes more of it.
+    // A node rarely refuses to start, because the log's mirror (a second copy of its headers) lets it repair
+    // most damage. The next test covers that case.
     assert_no_violation(ProtocolName::Raft, &[Reached::Refused]);
 }
 

@@ -1,5 +1,6 @@
-//! Tests the links between nodes over real sockets. The receiver, opener, sealer and sender of several nodes
-//! run on one thread, each node with its own ring. Tests wait for conditions, never for a fixed time.
+//! Tests the links between nodes over real sockets. The four peer agents of several nodes run on one thread:
+//! the receiver, the opener (which verifies frames), the sealer (which authenticates them) and the sender.
+//! Each node has its own io_uring. Tests wait for conditions, never for a fixed time.
 
 use crossbeam::channel::Receiver;
 use quorate_core::base::ring::{Consumer, Producer, ring};

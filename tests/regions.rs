@@ -1,4 +1,6 @@
-//! Simulated hierarchical consensus. Fixed seeds must reach each scenario's situation, and fresh ones must violate no property.
+//! Simulates hierarchical consensus, in which each region acts as one member of a global group, the
+//! *overlay*. Fixed seeds must reach the situation that each scenario aims at, and fresh ones must violate no
+//! property.
 
 use crate::{first_seed, setting};
 use quorate_consensus::bft::Attack;

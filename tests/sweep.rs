@@ -1,6 +1,6 @@
-//! Runs the simulator with many seeds. `QUORATE_SEED` sets the first seed (the gate derives it from the
-//! commit), `QUORATE_SEEDS` the number of seeds, and `QUORATE_EVENTS` the length of each run. Every failure
-//! prints the command that reproduces it.
+//! Runs the simulator with many seeds. `QUORATE_SEED` sets the first seed (`scripts/check` derives it from
+//! the commit), `QUORATE_SEEDS` the number of seeds, and `QUORATE_EVENTS` the length of each run. Every
+//! failure prints the command that reproduces it.
 //!
 //! - `seeds.txt`: every seed that ever found a bug, with the cause
 //! - `transcripts.txt`: the recorded hashes of some runs. `QUORATE_REWRITE=1` records them again, which is

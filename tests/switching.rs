@@ -18,7 +18,7 @@ fn run(seed: u64, nodes: usize, faults: Faults, events: u64) -> Outcome {
     outcome.unwrap_or_else(|violation| panic!("{}: {violation}", options.command(seed)))
 }
 
-/// This test also finds the canary `applied-after-seal`.
+/// Also serves as the test that must fail under the deliberate bug (canary) `applied-after-seal`.
 pub fn calm_switches() {
     assert_ne!(run(1, 3, Faults::NONE, 10_000).switches, 0);
 }
@@ -30,7 +30,7 @@ fn groups_switch_without_faults() {
 
 #[test]
 fn full_tier_groups_switch_under_all_faults() {
-    // Seeds are added until a replica has missed the stop command of an era.
+    // Seeds are added until some replica has missed the command that stops the old protocol.
     let mut outcomes: Vec<Outcome> = Vec::new();
     for seed in 1..=60 {
         if seed <= 4 || outcomes.iter().all(|one| one.left_behind == 0) {

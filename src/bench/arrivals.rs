@@ -1,4 +1,5 @@
-//! When the commands of an open loop fall due: [`Timetable`]. A command's time is a function of its number, so a backlog needs no queue.
+//! [`Timetable`] says when each command of an open loop (a load at a fixed rate, whatever the replies) is
+//! due. A command's time is a function of its number, so a backlog needs no queue.
 
 use quorate_core::base::Prng;
 use std::time::Duration;
@@ -35,7 +36,7 @@ impl Arrivals {
         }
     }
 
-    /// Whether there is a burst this long after the start of the load.
+    /// Whether a burst is in progress at the time `elapsed` after the start of the load.
     pub fn is_burst(self, elapsed: Duration) -> bool {
         self == Arrivals::Bursty && elapsed.subsec_nanos() < BURST.subsec_nanos()
     }
@@ -100,6 +101,7 @@ impl Timetable {
         low
     }
 
+    /// The nanoseconds after which this command is due at an even rate.
     fn even(&self, number: u64) -> u64 {
         (u128::from(number) * u128::from(NANOS_PER_S) / u128::from(self.rate)) as u64
     }

@@ -41,6 +41,7 @@ pub struct Attack {
     pub name: String,
     /// The process ids of the attackers, which were started with `--byzantine-waits`.
     pub attackers: Vec<u32>,
+    /// The attackers' admin endpoints.
     admins: Vec<String>,
     /// A correct primary that is paused for a while, if the attack targets a view change.
     paused: Option<u32>,
@@ -53,8 +54,8 @@ pub struct Attack {
 
 impl Attack {
     /// Plans an attack for the middle third of the measured time. The attackers are the primaries of the
-    /// current and the following views. If the attack targets a new view or is played by voters, they start
-    /// with the next view's primary.
+    /// current and the following views. If the attack targets a view change, or is one of a replica that only
+    /// votes, they start with the next view's primary instead.
     pub fn amid(name: &str, group: &Group, measured: Duration) -> Attack {
         let nodes = group.processes.len();
         let attack = attacks::Attack::ALL.iter().find(|attack| attack.name() == name);
@@ -68,7 +69,7 @@ impl Attack {
             attackers: places().map(|place| group.processes[place]).collect(),
             admins: places().map(|place| group.admins[place].clone()).collect(),
             paused: is_of_new_view.then(|| group.processes[group.leader]),
-            // The node that leads last.
+            // Choose the node whose turn as primary comes last.
             absent: is_of_state.then(|| group.processes[(group.leader + nodes - 1) % nodes]),
             begins: measured / 3,
             ends: measured * 2 / 3,

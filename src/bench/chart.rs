@@ -52,7 +52,8 @@ impl Axis {
         Axis::linear(max, 0.1, |seconds| format!("{} s", (seconds * 10.0).round() / 10.0))
     }
 
-    /// A logarithmic axis over these microseconds. It has ticks at 1, 2 and 5, or only at the powers of ten if it is long.
+    /// A logarithmic axis over these microseconds. It has ticks at 1, 2 and 5 times each power of ten, or
+    /// only at the powers of ten if it is long.
     pub fn latencies(values: impl Iterator<Item = f64>) -> Axis {
         let (min, max) =
             values.fold((f64::MAX, 1.0f64), |(min, max), us| (min.min(us.max(1.0)), max.max(us)));

@@ -1,4 +1,5 @@
-//! `bench --check`: the literature's figures as targets that pass or fail.
+//! `bench --check`: runs local clusters against throughput figures from the literature, as targets that pass
+//! or fail.
 
 use super::objective::{Objective, too_many_failures};
 use super::report::{Latency, Report};
@@ -13,8 +14,10 @@ pub(super) struct Case {
     pub nodes: usize,
     pub wan: Option<&'static str>,
     pub target_per_s: u64,
-    /// Above the target, because a run achieves at most what it is offered. Slow protocols answer in large batches and need more margin.
+    /// The rate of the load. It is above the target, because a run achieves at most what it is offered. Slow
+    /// protocols answer in large batches and need more margin.
     pub offered_per_s: u64,
+    /// The latency objective, as for `--slo`.
     pub slo: Option<&'static str>,
     pub in_flight: usize,
     /// The shortest warm-up in which the first replies arrive.
@@ -66,6 +69,7 @@ pub(super) struct Verdict {
     achieved_per_s: f64,
     latency_us: Latency,
     passed: bool,
+    /// Why the case has failed, if it has.
     pub missed: Option<String>,
 }
 

@@ -223,7 +223,8 @@ const FIXED_BY_CHECK: [&str; 25] = [
     "verify",
 ];
 
-/// `eventual` and `hierarchical` are accepted only to explain why the default class cannot have them.
+/// The parser of `--protocol`. It accepts `eventual` and `hierarchical`, hidden, only so that a later error
+/// can explain why the default class cannot have them.
 pub fn default_class_protocols() -> PossibleValuesParser {
     let is_refused = |name| {
         ProtocolKind::named(name)
@@ -235,6 +236,7 @@ pub fn default_class_protocols() -> PossibleValuesParser {
     )
 }
 
+/// The value of `--workload`: a built-in mix of commands, or a scripted workload.
 #[derive(Clone, Debug)]
 enum Chosen {
     Mix(Mix),

@@ -40,6 +40,7 @@ pub(super) enum State {
 /// Consecutive commands with the same step and due time.
 struct Run {
     at: Instant,
+    /// Which part of an operation the commands are.
     step: Step,
     count: u64,
 }
@@ -53,6 +54,7 @@ pub(super) struct Connection {
     pub(super) bound_as: Option<usize>,
     /// Commands without a reply. Invariant: the sum of `runs`.
     pub(super) outstanding: usize,
+    /// The outstanding commands, oldest first.
     runs: VecDeque<Run>,
     /// Commands that it has issued in an open loop.
     pub(super) issued: u64,
@@ -60,10 +62,11 @@ pub(super) struct Connection {
     pub(super) down_since: Option<Instant>,
     /// Written, not yet handed to the driver.
     pub(super) out: BytesMut,
+    /// Whether a send is in flight.
     pub(super) sending: bool,
     /// In the generator's list of connections to flush.
     pub(super) dirty: bool,
-    /// Kept for its capacity.
+    /// An empty vector for the next send, kept for its capacity.
     pub(super) parts: Vec<Bytes>,
     pub(super) replies: ReplyReader,
     /// The session state, if the server is etcd.
@@ -107,7 +110,7 @@ impl Connection {
     pub(super) fn take(&mut self, bytes: &[u8], errors: &mut Errors) -> Result<Replies, NotResp> {
         let Some(session) = &mut self.etcd else { return self.replies.take(bytes, errors) };
         let replies = session.take(bytes, errors);
-        self.out.unsplit(session.says());
+        self.out.unsplit(session.take_acknowledgements());
         replies
     }
 

@@ -31,6 +31,8 @@ impl Place {
         Err(refusal.expect("there is at least one candidate"))
     }
 
+    /// Creates a new directory in `parent`. `wanted` means that the user has named `parent`, which is then
+    /// created too.
     fn within(parent: &Path, wanted: bool, volatile: bool) -> Result<Place, LoadError> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);

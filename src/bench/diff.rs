@@ -1,9 +1,12 @@
 //! `bench diff`: the change from one result to another, with 95 % confidence intervals.
 //!
-//! A side's samples are its runs, or if it has only one, up to ten blocks of consecutive seconds. Single commands would not do, because
-//! one stall delays thousands together. A figure's variance is the larger of two estimates: the jackknife, which misses noise when
-//! several samples share a tail, and the variance of the samples' own figures, which understates a single stall. The interval is Welch's,
-//! on the logarithm of the ratio.
+//! Each of the two results is a *side*, and a *figure* is a measure such as the throughput or a percentile. A
+//! side's samples are its runs, or if it has only one, up to ten blocks of consecutive seconds. Single
+//! commands would not do, because one stall delays thousands together.
+//!
+//! A figure's variance is the larger of two estimates. One is the jackknife, which misses noise when several
+//! samples have the same slowest latencies. The other is the variance of the samples' own figures, which
+//! understates a single stall. The interval is Welch's, on the logarithm of the ratio.
 
 use super::error::LoadError;
 use super::record::{TICK, TICKS_AN_INTERVAL, histogram};
@@ -48,10 +51,12 @@ struct Change {
 /// The totals of a run, of a block of seconds, or of several of these.
 #[derive(Clone)]
 struct Sample {
+    /// The number of successful commands.
     ok: f64,
     seconds: f64,
     /// The nodes' CPU time; NaN if it was not measured.
     cpu_us: f64,
+    /// The latencies.
     nanos: Histogram<u64>,
 }
 
@@ -91,8 +96,9 @@ const FIGURES: [Figure; 6] = [
 
 struct Side {
     samples: Vec<Sample>,
-    /// All samples together, and the same without each sample in turn.
+    /// All samples together.
     whole: Sample,
+    /// For each sample, all others together (for the jackknife).
     without: Vec<Sample>,
     runs: usize,
 }
@@ -115,7 +121,7 @@ pub(super) fn run(a: &Path, b: &Path) -> Result<Diff, LoadError> {
     Ok(Diff { a: source(a, &sides[0]), b: source(b, &sides[1]), confidence: 0.95, figures, notes })
 }
 
-/// `None` if a side lacks the figure, or the change has no base.
+/// Compares one figure. `None` if a side lacks it, or if it is zero on the first side.
 fn compare(figure: &Figure, sides: &[Side; 2]) -> Option<Change> {
     let [a, b] = sides.each_ref().map(|side| (figure.value)(&side.whole));
     let ratio = Some(b / a).filter(|ratio| ratio.is_finite())?;
@@ -196,7 +202,7 @@ impl Side {
             let mean = logs.iter().sum::<f64>() / count;
             logs.iter().map(|log| (log - mean).powi(2)).sum::<f64>()
         };
-        // A sample without commands makes the second NaN, which `max` ignores.
+        // A sample without commands makes the second estimate NaN, which `max` ignores.
         let jackknife = squares(&self.without) * (count - 1.0) / count;
         let variance = jackknife.max(squares(&self.samples) / (count - 1.0) / count);
         let is_known = 1.0 < count && variance.is_finite() && (figure.has_blocks || 1 < self.runs);

@@ -1,4 +1,5 @@
-//! Which connection sends each command of an open loop. `arrivals` says when it is due.
+//! Decides which connection sends each command of an open loop (a load at a fixed rate). Commands are
+//! numbered from 0, and `arrivals` says when each is due.
 
 use super::plan::Plan;
 
@@ -21,7 +22,7 @@ impl Deal {
         (round * self.connections + connection) * self.pipeline + nth % self.pipeline
     }
     /// How many commands of a connection have numbers below `due`.
-    pub fn fallen(self, connection: u64, due: u64) -> u64 {
+    pub fn count_due(self, connection: u64, due: u64) -> u64 {
         let round = self.connections * self.pipeline;
         let begun = (due % round).saturating_sub(connection * self.pipeline).min(self.pipeline);
         due / round * self.pipeline + begun
@@ -42,7 +43,7 @@ mod tests {
                     (0..connections).flat_map(|c| below(c).map(move |nth| deal.number(c, nth))).collect();
                 numbers.sort_unstable();
                 assert_eq!(numbers, (0..due).collect::<Vec<_>>());
-                (0..connections).for_each(|c| assert_eq!(deal.fallen(c, due), below(c).count() as u64));
+                (0..connections).for_each(|c| assert_eq!(deal.count_due(c, due), below(c).count() as u64));
             }
         }
     }

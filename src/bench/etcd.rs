@@ -45,6 +45,7 @@ pub struct Session {
     window: i64,
     /// Streams that were answered with a message and have not ended.
     answered: HashSet<u32>,
+    /// Received bytes that are not a complete frame yet.
     partial: BytesMut,
     /// Pending acknowledgement frames.
     out: BytesMut,
@@ -149,7 +150,7 @@ impl Session {
     }
 
     /// Takes the pending acknowledgement frames.
-    pub fn says(&mut self) -> BytesMut {
+    pub fn take_acknowledgements(&mut self) -> BytesMut {
         self.out.split()
     }
 }
@@ -252,8 +253,8 @@ mod tests {
             let mut says = BytesMut::new();
             frame(&mut says, SETTINGS, ACK, 0, &[]);
             frame(&mut says, PING, ACK, 0, b"12345678");
-            assert_eq!(session.says(), says);
-            assert!(session.says().is_empty());
+            assert_eq!(session.take_acknowledgements(), says);
+            assert!(session.take_acknowledgements().is_empty());
         }
     }
 

@@ -1,4 +1,4 @@
-//! The load generator, which drives many connections from one thread and one ring. Its entry point is
+//! The load generator, which drives many connections from one thread with one io_uring. Its entry point is
 //! `generate_with`.
 //!
 //! In a closed loop, each connection keeps `in_flight` commands outstanding, and replaces the answered ones
@@ -7,6 +7,8 @@
 //! In an open loop, command `i` is due at `i / rate` or as its `Timetable` says, on connection
 //! `i / pipeline mod connections`. Its latency counts from that time even if it could not be sent, which
 //! avoids coordinated omission. The backlog needs no queue, because it follows from the clock.
+//!
+//! Results are recorded in a timeline of short intervals, the *ticks*.
 
 mod account;
 mod preload;
@@ -114,17 +116,23 @@ pub(super) struct Generator<'a> {
     connections: Vec<Connection>,
     measured: Measured,
     killed_at: KilledAt,
-    /// When the load began, and when measuring starts and ends. Set once all connections are established.
+    /// When the load began. It is `u64::MAX`, like the next three fields, until all connections are
+    /// established.
     start: Instant,
+    /// When measuring starts.
     measure: Instant,
+    /// When measuring ends.
     end: Instant,
     tick_ends: Instant,
     /// Commands that have fallen due (open loop).
     due: u64,
+    /// The number of connections that accept commands.
     ready: usize,
     /// Connections with something to send.
     dirty: Vec<usize>,
+    /// The lost connections, each with the time at which it is reopened.
     retries: Vec<(Instant, usize)>,
+    /// The history of all commands, if one is recorded for `--verify`.
     recording: Option<Recording<'a>>,
     preload: Option<preload::Preload>,
     /// How long to wait for replies after the load ends ([`Setup::timeout`]).
@@ -138,6 +146,7 @@ pub(super) struct Generator<'a> {
     is_burst: bool,
     /// The read-modify-writes whose read was just answered: when each was due, and its key.
     modifying: Vec<(Instant, u64)>,
+    /// The encoded `AUTH` command, if there is a password.
     login: Option<Vec<u8>>,
     /// The thread's CPU time when measuring began.
     cpu_before: Duration,
@@ -150,9 +159,9 @@ pub(super) struct Setup<'a> {
     pub preload: bool,
     /// How long to wait for replies after the end of the load. The preload's time-outs derive from it.
     pub timeout: Duration,
-    /// The infix of each group's keys; empty for one group.
+    /// For each group, the text within a key that routes it to that group. Empty for one group.
     pub infixes: &'a [String],
-    /// Connection `c` uses only the keys of group `c % infixes.len()`.
+    /// If set, connection `c` uses only the keys of group `c % infixes.len()`.
     pub is_bound: bool,
     /// Send `CLIENT ORDER RELAXED` first.
     pub relaxed_order: bool,
@@ -167,7 +176,8 @@ pub(super) struct Setup<'a> {
     pub user: Option<&'a str>,
     /// The number of its first connection among those of all generators.
     pub first_connection: usize,
-    /// Called when all is ready. The load begins when it returns true.
+    /// Called when the connections and the preload are ready, to start several generators together. The load
+    /// begins when it returns true, and is skipped if it returns false.
     pub start: Option<&'a dyn Fn() -> bool>,
 }
 
@@ -225,7 +235,7 @@ pub(super) fn generate_with(
             if !start() {
                 return Ok(());
             }
-            // Only to refresh its clock.
+            // Park without waiting, only to refresh the driver's clock after `start`.
             generator.driver.park(Some(Instant::ZERO));
         }
         generator.run(observer)
@@ -402,6 +412,7 @@ impl<'a> Generator<'a> {
         phase
     }
 
+    /// Whether every command that is due has been sent and answered.
     fn is_quiet(&self) -> bool {
         let mut connections = self.connections.iter().enumerate();
         connections.all(|(index, connection)| connection.outstanding == 0 && self.unsent(index) == 0)
@@ -410,9 +421,10 @@ impl<'a> Generator<'a> {
     /// Returns the number of a connection's commands that are due but not yet sent.
     fn unsent(&self, index: usize) -> u64 {
         let deal = Deal::of(self.plan);
-        deal.fallen(index as u64, self.due).saturating_sub(self.connections[index].issued)
+        deal.count_due(index as u64, self.due).saturating_sub(self.connections[index].issued)
     }
 
+    /// Handles I/O completions.
     fn take(&mut self, completions: &mut Vec<Completion>) -> Result<(), GenerateError> {
         for completion in completions.drain(..) {
             let index = (completion.token.value & (SENDING - 1)) as usize;
@@ -436,8 +448,8 @@ impl<'a> Generator<'a> {
                     (connection.sending, connection.parts) = (false, parts);
                     self.mark_dirty(index);
                 }
-                // The receive on a broken connection fails too, and reports the loss. Data written meanwhile
-                // was waiting for this completion.
+                // Do not report the loss here, because the receive on a broken connection fails too, and
+                // reports it. Only flush the data that was waiting for this send.
                 Outcome::Failed { .. } if sending => {
                     self.connections[index].sending = false;
                     self.mark_dirty(index);

@@ -81,6 +81,7 @@ fn await_serving(endpoint: &str, mut keys: Vec<String>, stop: &dyn Fn() -> bool)
     Ok(())
 }
 
+/// Deletes each key, and sets its flag in `served` if that has succeeded.
 fn probe(endpoint: &str, keys: &[String], served: &mut [bool], last_error: &mut String) -> io::Result<()> {
     let mut stream = BufReader::new(crate::node_info::connect_with(endpoint, REPLY_WITHIN)?);
     let reply =
@@ -101,8 +102,8 @@ fn probe(endpoint: &str, keys: &[String], served: &mut [bool], last_error: &mut 
     Ok(())
 }
 
-/// Measures how long after the kill a set of groups serves again. The load's first reply does not show that: it may come from a group
-/// whose leader is alive.
+/// Measures how long after a leader was killed a set of groups serves again. The load's first reply does not
+/// show that: it may come from a group whose leader is alive.
 pub(super) struct Recovery {
     thread: Option<JoinHandle<Result<Duration, LoadError>>>,
     is_cancelled: Arc<AtomicBool>,
@@ -115,7 +116,8 @@ impl Recovery {
         let flag = is_cancelled.clone();
         let thread = std::thread::spawn(move || {
             let stop = || flag.load(Ordering::Relaxed);
-            // The time is stored before the signal is sent, and a probe must not reach the victim in between.
+            // Also wait until the process is gone. `killed_at` is set before the signal is sent, and a probe
+            // must not reach the victim in between.
             let is_dead =
                 || killed_at.load(Ordering::Relaxed) != 0 && machine::resident_bytes(victim).is_none();
             wait::until(Duration::MAX, Duration::from_millis(2), || is_dead() || stop());
@@ -153,7 +155,7 @@ pub(super) fn leaders(admins: &[String], count: u32) -> Result<Vec<usize>, LoadE
         };
         (0..count as usize).map(leader).collect()
     };
-    // Group 1 has a preferred leader only if its class has partitions.
+    // Leave out group 1, which has a preferred leader only if its class has partitions.
     let is_even = |leaders: &Vec<usize>| {
         let led =
             || (0..admins.len()).map(|node| leaders[1..].iter().filter(|leader| **leader == node).count());

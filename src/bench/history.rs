@@ -49,6 +49,7 @@ pub(super) struct Recording<'a> {
     history: &'a mut dyn HistoryRecorder,
     /// Each connection's pending requests in order, with their start times.
     asked: Vec<VecDeque<(Instant, Asked)>>,
+    /// The numbers of all keys that a request has named.
     touched: HashSet<u64>,
 }
 

@@ -34,6 +34,8 @@ pub struct HostStalls {
 }
 
 impl HostStalls {
+    /// Finds the stalls in samples of a disk's `stat` file: the periods in which it was busy and its count of
+    /// completed requests did not change.
     fn of_disk(samples: Samples) -> HostStalls {
         let mut all = HostStalls::default();
         let (mut first, mut last, mut before) = (Duration::ZERO, Duration::ZERO, None);
@@ -49,7 +51,8 @@ impl HostStalls {
         all
     }
 
-    /// A core reports all its stolen time at once, when it runs again.
+    /// Finds the stalls in samples of `/proc/stat`. A core reports all its stolen time at once, when it runs
+    /// again, so a stall appears as a jump between two samples.
     fn of_cores(samples: Samples) -> HostStalls {
         let (mut all, mut before) = (HostStalls::default(), Vec::new());
         for (_, stat) in samples {
@@ -88,6 +91,7 @@ type Samples<'a> = &'a mut dyn Iterator<Item = (Duration, String)>;
 
 /// A thread that samples kernel counters until this is dropped.
 pub(super) struct StallMonitor {
+    /// Nothing is sent on this channel. Dropping it stops the thread.
     keep_running: Sender<()>,
     thread: JoinHandle<HostStalls>,
 }
@@ -106,12 +110,14 @@ impl StallMonitor {
         StallMonitor::begin("/proc/stat".to_string(), HostStalls::of_cores)
     }
 
+    /// Starts a thread that reads the file at `path` periodically and passes the samples to `find`. Returns
+    /// `None` if the file is unreadable.
     fn begin(path: String, find: fn(Samples) -> HostStalls) -> Option<StallMonitor> {
         let read = move || std::fs::read_to_string(&path).ok();
         read()?;
-        let ((keep_running, end), begun) = (bounded(0), clock::monotonic());
+        let ((keep_running, end), started) = (bounded(0), clock::monotonic());
         let mut samples = std::iter::from_fn(move || match end.recv_timeout(SAMPLE_INTERVAL) {
-            Err(RecvTimeoutError::Timeout) => Some((clock::monotonic().since(begun), read()?)),
+            Err(RecvTimeoutError::Timeout) => Some((clock::monotonic().since(started), read()?)),
             _ => None,
         });
         let thread =

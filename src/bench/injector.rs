@@ -13,7 +13,8 @@ use std::time::Duration;
 /// A fault whose victim is not available, as during an election, is tried again after this time.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-/// Runs `load` and applies the faults during its measured time. Afterwards only the killed nodes are still faulty.
+/// Runs `load` and applies the faults during its measured time. Also returns when and where each fault was
+/// applied, or `None` if it never was. Afterwards only the killed nodes are still faulty.
 pub(super) fn during<T>(
     cluster: Option<&mut Cluster>,
     faults: &[Fault],
@@ -33,7 +34,8 @@ pub(super) fn during<T>(
     })
 }
 
-/// Sends the start of the measured time, and closes the channel at its end.
+/// Wraps the load's observer. It tells the injector when the measured time starts, and closes the channel
+/// when that time ends.
 struct Trigger<'a> {
     sender: Option<Sender<Instant>>,
     next: &'a mut dyn Observer,
@@ -44,6 +46,7 @@ struct Injector<'a> {
     faults: &'a [Fault],
     /// The fault of each node. A node has one at a time.
     active: Vec<Option<Action>>,
+    /// When and where each of `faults` was applied, or `None` if it has not begun.
     injected: Vec<Option<Injected>>,
 }
 
@@ -60,6 +63,8 @@ impl Injector<'_> {
         played.map(|()| self.injected)
     }
 
+    /// Begins and ends each fault at its time after `start`. Returns when `measuring` closes, which is the
+    /// end of the measured time.
     fn play(&mut self, start: Instant, measuring: &Receiver<Instant>) -> Result<(), LoadError> {
         let elapsed = || clock::monotonic().since(start);
         // When each fault begins or, once it has begun, ends.
@@ -134,7 +139,8 @@ impl Injector<'_> {
         Ok(())
     }
 
-    /// Stalls the links of a node, or restores those that do not lead to another node that is cut off.
+    /// With `stall`, blocks all links of a node. Otherwise restores them, except those to another node that
+    /// is still cut off.
     fn cut_off(&self, node: usize, stall: bool) -> Result<(), LoadError> {
         let changes = |peer: &usize| *peer != node && self.active[*peer] != Some(Action::Split);
         (0..self.active.len())

@@ -1,7 +1,10 @@
-//! `bench --ladder`: finds the highest rate that meets an objective.
+//! `bench --ladder`: finds the highest request rate that meets a latency objective. A *ladder* is a series of
+//! loads at rising rates, and a *step* is one such load.
 //!
-//! A closed loop estimates the capacity first, so that the steps fit any cluster. Open loops then raise the rate until one misses the
-//! objective, and bisect the last gap. A stall of the host can only make a step worse, so a rate fails only if all its attempts do.
+//! A closed loop (each reply triggers the next request) estimates the capacity first, so that the steps fit
+//! any cluster. Open loops (requests at a fixed rate) then raise the rate until one misses the objective, and
+//! bisect the last gap. A stall of the host can only make a step worse, so a rate fails only if all its
+//! attempts do.
 
 use super::error::LoadError;
 use super::generator::Observer;
@@ -35,6 +38,8 @@ pub(super) struct Ladder {
     /// The same ladder for the hardware baseline, with `--limit`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub baseline: Option<LadderRun>,
+    /// The same ladder for the context workload's *uniform twin*: the same operations on uniformly drawn
+    /// keys, without bursts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uniform_twin: Option<LadderRun>,
     pub protocol: String,
@@ -59,7 +64,7 @@ pub(super) struct LadderRun {
     pub steps: Vec<Step>,
 }
 
-/// One open loop.
+/// The result of one open-loop load at a fixed rate.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Step {
     pub offered_per_s: u64,
@@ -71,12 +76,13 @@ pub(super) struct Step {
     pub missed: Option<String>,
 }
 
-/// Names the load that begins, for the progress bar.
+/// An observer that is also told the name of each load as it begins, for the progress bar.
 pub(super) trait Announce: Observer {
     fn announce(&mut self, name: &str);
 }
 
-/// Also returns the run at the highest rate that has met the objective, or else the closed loop.
+/// Runs the ladder on the cluster, and on the uniform twin and the hardware baseline if the options call for
+/// them. Also returns the cluster's run at the highest rate that met the objective, or else its closed loop.
 pub(super) fn run(
     options: &Options,
     objective: &Objective,
@@ -147,13 +153,16 @@ fn climb_testbed(
         }
         Ok(Step { offered_per_s: rate, achieved_per_s, latency_us, cpu_us_per_op, within_slo, missed })
     })?;
-    // The step that has ended the ladder shows best whether the generator was the limit.
+    // The last failed step shows best whether the load generator was the bottleneck, so its warnings are
+    // reported.
     if best.measured.recorder.details.warnings().is_empty() {
         best.measured.recorder.details.gaps = warnings;
     }
     Ok((climb, (report, best)))
 }
 
+/// Searches for the highest rate at which `measure` meets the objective: raises the rate until one fails,
+/// lowers it if even the first failed, then bisects between the highest passing and the lowest failing rate.
 fn climb(
     capacity: f64,
     mut measure: impl FnMut(u64) -> Result<Step, LoadError>,

@@ -1,4 +1,5 @@
-//! The HTML report of a ladder.
+//! The HTML report of `bench --ladder`, which raises the request rate in steps until it misses a latency
+//! objective.
 
 use crate::chart::{Axis, Chart};
 use crate::ladder::{Ladder, LadderRun, Step};

@@ -62,7 +62,9 @@ pub fn node_command(program: &Path, config: &Path) -> Command {
     command
 }
 
-/// The variables that give one node its addresses or identity, as those of the container image do. A sole node keeps them if they are valid.
+/// Returns the environment variables that a child node must not inherit: those that give one particular node
+/// its addresses or identity, as in the container image. Returns none if the cluster has only one node, or if
+/// the variables are invalid.
 fn foreign_variables(config: &Path) -> Vec<String> {
     let variables = std::env::vars_os();
     let variables =

@@ -2,8 +2,8 @@
 //! I/O without protocol logic.
 //!
 //! `run` starts a cluster of real processes or uses given endpoints. `generate` produces the load on one
-//! thread and one ring, and `team` on several. [`Report`] holds the result. The harness is not part of the
-//! data plane, and treats nodes only as processes that speak RESP.
+//! thread with one io_uring, and `team` on several. [`Report`] holds the result. The harness is not part of
+//! the data plane, and treats nodes only as processes that speak RESP.
 
 pub mod cli;
 pub mod data_dir;

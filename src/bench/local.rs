@@ -24,13 +24,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// A leader of group 1 must be elected within this time, if there are more groups.
+/// The time allowed for electing the leader of group 1, in a cluster with several groups.
 const GROUPS_WITHIN: Duration = Duration::from_secs(30);
-/// A leader must be elected within this time.
+/// The time allowed for electing a leader, in a cluster with one group.
 const LEADER_WITHIN: Duration = Duration::from_secs(10);
 /// The interval between queries for the leader.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Half of the default, for a faster start. With much smaller segments, a run would measure how fast the file system creates files.
+/// The size of a log segment: half of the default, for a faster start. With much smaller segments, a run
+/// would measure how fast the file system creates files.
 const SEGMENT_SIZE: &str = "32MiB";
 /// The number of port ranges to try.
 const PORT_TRIES: usize = 50;
@@ -50,13 +51,14 @@ pub(crate) struct ClusterOptions {
     pub spin: bool,
     /// Further settings, `KEY=VALUE`.
     pub set: Vec<String>,
-    /// If set, every link goes through a proxy with this shape.
+    /// If set, every peer link goes through a proxy that simulates these network conditions.
     pub wan: Option<Shape>,
     /// Whether the group is Byzantine-tolerant and has a native client.
     pub native: bool,
-    /// The attack that every node prepares and then waits to start.
+    /// The Byzantine attack (`--byzantine`) that every node is started with. It stays inactive until the
+    /// bench triggers it.
     pub attack: Option<String>,
-    /// The variant of the attack.
+    /// The seed that selects a variant of the attack (`--byzantine-seed`).
     pub variant: u64,
 }
 
@@ -70,7 +72,8 @@ pub(crate) struct Cluster {
     token_file: PathBuf,
 }
 
-/// The cluster's native client, which the load generator acts as (`run::AsNative`).
+/// The settings of the cluster's native client. The load generator runs that client in its own process
+/// (`run::AsNative`).
 #[derive(Clone, Debug)]
 pub struct NativeClient {
     /// The configuration file of one of the nodes.

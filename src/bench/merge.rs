@@ -47,7 +47,8 @@ fn check(runs: &[Saved], output: Option<&Path>) -> Result<(), String> {
     Ok(())
 }
 
-/// The timelines are aligned at their starts, because the hosts' clocks may differ.
+/// Merges the runs' histograms and timelines. The timelines are aligned at their starts, because the hosts'
+/// clocks may differ.
 pub(super) fn add_latencies(runs: &[Saved]) -> Recorder {
     const FITS: &str = "`saved` has checked the bounds";
     let (mut ticks, mut seconds) = (Vec::<Tick>::new(), Vec::<Histogram<u64>>::new());
@@ -76,7 +77,8 @@ pub(super) fn add_latencies(runs: &[Saved]) -> Recorder {
     Recorder::assemble(ticks, &seconds, kinds.into_iter().collect())
 }
 
-/// What concerns only one host, such as its faults or its baseline, is left out.
+/// Merges the runs' reports. Figures that concern only one host, such as its faults or its baseline, are left
+/// out.
 fn add_reports(runs: &[Saved], recorder: &Recorder) -> Report {
     let (first, reports) = (&runs[0].report, || runs.iter().map(|run| &run.report));
     let sum = |figure: fn(&Report) -> u64| reports().map(figure).fold(0, u64::saturating_add);
@@ -125,6 +127,8 @@ fn add_reports(runs: &[Saved], recorder: &Recorder) -> Report {
     }
 }
 
+/// Returns the time in which all runs were active, as a fraction of the time from the first start to the last
+/// end.
 fn overlap(runs: &[Saved]) -> f64 {
     let starts = || runs.iter().map(|run| run.started);
     let ends = || runs.iter().map(|run| run.started + TICK * run.report.timeline.len() as u32);

@@ -15,7 +15,8 @@ const REPLY_MAX: usize = 16 << 20;
 pub(super) trait Stream: Read + Write {}
 impl<T: Read + Write> Stream for T {}
 
-/// The kernel does not restart a read that has a timeout. Any signal interrupts it, and so does the teardown of the thread's io_uring.
+/// Retries a read that was interrupted. The kernel does not restart a read that has a timeout. Any signal
+/// interrupts it, and so does the teardown of the thread's io_uring.
 struct Uninterrupted<S>(S);
 
 impl<S: Read> Read for Uninterrupted<S> {
@@ -88,7 +89,8 @@ impl Session {
         login.map(|login| session.call(&login)).transpose().map(|_| session)
     }
 
-    /// An error reply has the kind `Other`.
+    /// Sends an encoded command and returns the raw reply. An error reply becomes an error of the kind
+    /// `Other`.
     pub fn call(&mut self, command: &[u8]) -> io::Result<Vec<u8>> {
         self.0.write_all(command)?;
         let (mut reply, mut chunk) = (Vec::new(), [0; 16 << 10]);

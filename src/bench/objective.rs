@@ -21,7 +21,7 @@ const PERCENTILES: [Percentile; 5] = [
     ("max", |latency| latency.max),
 ];
 
-/// Limits on latency percentiles.
+/// Limits on latency percentiles, each as an index into `PERCENTILES` and the highest allowed latency.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Objective(Vec<(usize, Duration)>);
 

@@ -1,4 +1,8 @@
-//! Results as HTML pages that need no other file: tables, and charts as inline SVG.
+//! Renders results as self-contained HTML pages, with tables and inline SVG charts.
+//!
+//! A *tick* is 100 ms of the timeline. A *stage* is one step of a batch's path through a node, such as the
+//! log sync. The *uniform twin* is a comparison run with uniformly drawn keys and no bursts. "Bare machine"
+//! is the label of the hardware baseline (`--limit`).
 
 use super::chart::{Axis, Chart};
 use super::record::{Recorder, TICK, Tick};
@@ -91,6 +95,7 @@ pub fn scaling_page(
     )
 }
 
+/// Builds a whole page from the headline `lead`, the HTML `sections` and the command line.
 pub(super) fn document(lead: &str, sections: &[String], command: &str) -> String {
     let (lead, body, command) = (escape(lead), sections.join("\n"), escape(command));
     format!(
@@ -102,7 +107,8 @@ pub(super) fn escape_all(cells: impl IntoIterator<Item = String>) -> Vec<String>
     cells.into_iter().map(|cell| escape(cell).into_owned()).collect()
 }
 
-/// The cells are HTML, and the first of each row is its heading. Without rows there is no table.
+/// Renders a titled table, or nothing if there are no rows. The cells are HTML, and the first of each row is
+/// its heading.
 pub(super) fn table(title: &str, class: &str, columns: &[&str], rows: &[Vec<String>]) -> String {
     if rows.is_empty() {
         return String::new();
@@ -232,6 +238,7 @@ fn timeline(report: &Report, recorder: &Recorder, y: Axis) -> Chart {
     chart
 }
 
+/// Returns the midpoint of a tick, in seconds.
 fn middle(tick: &Tick) -> f64 {
     (tick.at + TICK / 2).as_secs_f64()
 }
@@ -328,7 +335,8 @@ fn stages_over_time(report: &Report, recorder: &Recorder) -> String {
     charts
 }
 
-/// Events of one kind that are close together share a label.
+/// Marks the nodes' elections, snapshots and stalls on a chart. Events of one kind that are close together
+/// share a label.
 fn mark_events(chart: &mut Chart, recorder: &Recorder) {
     let end = TICK.as_secs_f64() * recorder.ticks().len() as f64;
     for (kind, row) in [("election", 2), ("snapshot", 3), ("stall", 4)] {

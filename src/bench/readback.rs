@@ -14,7 +14,8 @@ use quorate_runtime::io::wait;
 use std::io::{Read, Write};
 use std::time::Duration;
 
-/// The fewest and the most reads that are sent together. Many are needed where a read takes a second.
+/// The minimum and maximum number of reads in one pipeline. Long pipelines are needed where a round trip
+/// takes a second.
 const PIPELINE: (usize, usize) = (256, 4096);
 /// Between those two, a pipeline reads about this many bytes.
 const PIPELINE_BYTES: usize = 1 << 20;
@@ -63,9 +64,12 @@ pub(super) fn read_back(
 
 struct Reader<'a> {
     workload: Workload,
+    /// Whether to send `CLIENT ORDER RELAXED` first, so that reads of different groups do not wait for each
+    /// other.
     relaxed_order: bool,
     timeout: Duration,
     recording: Recording<'a>,
+    /// The client id under which the reads are recorded.
     client: usize,
 }
 

@@ -1,4 +1,7 @@
-//! Records the latencies of a load as HDR histograms, in total and by interval, and a timeline.
+//! Records the latencies of a load as HDR histograms, in total and for each one-second *interval*, and a
+//! timeline with one point for each *tick* of 100 ms.
+//!
+//! It can also record *pauses*: periods in which no command succeeded.
 
 use crate::workload::mix::Kind;
 use hdrhistogram::Histogram;
@@ -8,7 +11,8 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-/// Latencies are nanoseconds, to three digits. A stall can last as long as the longest run, which is a day.
+/// The highest latency that a histogram can hold, in nanoseconds. A stall can last as long as the longest
+/// run, which is a day.
 const NANOS_MAX: u64 = 100_000_000_000_000;
 /// The resolution of the timeline.
 pub const TICK: Duration = Duration::from_millis(100);
@@ -38,13 +42,17 @@ pub(crate) struct Tick {
 
 /// Records latencies, in total and along a timeline.
 pub struct Recorder {
+    /// The latencies of the current tick.
     tick: Histogram<u64>,
+    /// The latencies of the completed ticks of the current interval.
     interval: Histogram<u64>,
     total: Histogram<u64>,
     ticks: Vec<Tick>,
     /// Histograms of whole intervals, in the log's form.
     intervals: Vec<(Duration, Histogram<u64>)>,
+    /// The commands that succeeded in the current tick.
     ok: u64,
+    /// The commands that failed in the current tick.
     bad: u64,
     /// The latencies of each kind of operation that has occurred, by `Kind`.
     kinds: Vec<(String, Option<Histogram<u64>>)>,
@@ -94,15 +102,18 @@ impl Recorder {
         self.kinds.iter().filter_map(|(name, nanos)| Some((name.as_str(), nanos.as_ref()?)))
     }
 
+    /// Replaces the built-in kinds of operation with these names.
     pub(super) fn name_kinds(&mut self, names: impl Iterator<Item = String>) {
         self.kinds = names.map(|name| (name, None)).collect();
     }
 
+    /// Enables the recording of pauses.
     pub(super) fn record_pauses(&mut self) {
         self.last_success = Some(Duration::ZERO);
     }
 
-    /// A command succeeded at this point of the measured time, or the measured time ended.
+    /// Ends the current pause at `at`, because a command succeeded or the measured time ended. A pause is
+    /// kept if it lasted at least `PAUSE_MIN`.
     pub(super) fn end_pause(&mut self, at: Duration) {
         let Some(last) = &mut self.last_success else { return };
         let since = std::mem::replace(last, at);
@@ -229,7 +240,7 @@ impl Recorder {
     }
 }
 
-/// Each line is a histogram with its start, its length and its tag.
+/// Writes an HdrHistogram interval log. Each of `lines` is a start time, a length, a tag and a histogram.
 pub(super) fn write_log<'a>(
     start: SystemTime,
     lines: impl Iterator<Item = (Duration, Duration, Option<Tag<'a>>, impl std::borrow::Borrow<Histogram<u64>>)>,

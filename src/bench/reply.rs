@@ -63,7 +63,7 @@ pub struct ReplyReader {
     /// The complete replies in order, if replies are kept.
     kept: Option<Vec<Answer>>,
     /// The current reply, if replies are kept.
-    begun: Answer,
+    current: Answer,
     /// Bulk and nil replies since [`ReplyReader::take_hits_and_misses`]. In a load, only `GET` has them.
     hits: u64,
     misses: u64,
@@ -78,7 +78,7 @@ impl ReplyReader {
         ReplyReader { kept: Some(Vec::new()), ..ReplyReader::default() }
     }
 
-    /// Takes the replies completed since the last call.
+    /// Takes the replies completed since the last call. Only a reader that keeps answers returns any.
     pub fn answers(&mut self) -> Vec<Answer> {
         self.kept.as_mut().map(std::mem::take).unwrap_or_default()
     }
@@ -96,7 +96,7 @@ impl ReplyReader {
             if 0 < self.skip {
                 let step = self.skip.min(bytes.len());
                 self.skip -= step;
-                if let Answer::Value(value) = &mut self.begun {
+                if let Answer::Value(value) = &mut self.current {
                     // Leave out the line ending.
                     let last = step.saturating_sub(2usize.saturating_sub(self.skip));
                     value.extend_from_slice(&bytes[..last]);
@@ -146,7 +146,7 @@ impl ReplyReader {
                 self.skip = length + 2;
                 self.hits += u64::from(whole);
                 if whole && self.kept.is_some() {
-                    self.begun = Answer::Value(Vec::new());
+                    self.current = Answer::Value(Vec::new());
                 }
             }
             (Kind::NullBulk, _) if item.bytes != b"-1" => return Err(bad),
@@ -178,10 +178,11 @@ impl ReplyReader {
         }
     }
 
+    /// Handles a null. `whole` says that it is the entire reply, not an element of an array.
     fn nil(&mut self, whole: bool, replies: &mut Replies) {
         self.misses += u64::from(whole);
         if whole && self.kept.is_some() {
-            self.begun = Answer::Nil;
+            self.current = Answer::Nil;
         }
         self.end_element(replies);
     }
@@ -191,7 +192,7 @@ impl ReplyReader {
         if self.elements == 0 {
             replies.ok += 1;
             if let Some(kept) = &mut self.kept {
-                kept.push(std::mem::take(&mut self.begun));
+                kept.push(std::mem::take(&mut self.current));
             }
         }
     }

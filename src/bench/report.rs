@@ -1,4 +1,8 @@
 //! The result of a bench, printed as a table or as JSON. The JSON field names are stable.
+//!
+//! The `limit` fields describe the *hardware baseline*: processes that do only the disk writes and messages
+//! that any replicated write needs. A *uniform twin* is a comparison run with uniformly drawn keys and no
+//! bursts.
 
 use super::machine::Host;
 use super::record::{Recorder, Tick};
@@ -27,7 +31,7 @@ pub struct Report {
     pub durability: String,
     /// A short description of the mix, the keys and the pace.
     pub workload: String,
-    /// The shape of every link between nodes, if they go through a proxy.
+    /// The simulated network conditions of every link between nodes, if the links go through a proxy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub links: Option<String>,
     /// The fault that lasted for the whole run, if there was one.
@@ -66,7 +70,7 @@ pub struct Report {
     /// The scheduled faults.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<FaultReport>,
-    /// For the context workload: the same operations on uniform keys, without bursts.
+    /// The results of the uniform twin. Only `--workload context` has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uniform_twin: Option<Twin>,
     /// The verdict of `--slo`.
@@ -431,7 +435,8 @@ impl Report {
         rows
     }
 
-    /// The report as rows with names. The HTML page leaves out the details, for which it has tables of their own.
+    /// Returns the report as pairs of a label and a text. Without `has_details` it omits the rows for which
+    /// the HTML page has separate tables.
     pub(super) fn rows(&self, has_details: bool) -> Vec<(&'static str, String)> {
         let mut rows = self.setup_rows();
         let offered =
@@ -573,7 +578,7 @@ impl Report {
     }
 }
 
-/// Aligns rows with names.
+/// Formats pairs of a label and a text as two aligned columns.
 pub(super) fn table(rows: &[(&str, String)]) -> String {
     rows.iter().map(|(name, text)| format!("{name:<14} {text}\n")).collect()
 }
@@ -599,7 +604,7 @@ impl CpuPerOperation {
 }
 
 impl Latency {
-    /// From p50 to the maximum. Each is `-` if no command has succeeded.
+    /// Formats the five figures, from p50 to the maximum. Each is `-` if no command has succeeded.
     pub(crate) fn cells(self) -> [String; 5] {
         let Latency { p50, p90, p99, p999, max } = self;
         [p50, p90, p99, p999, max].map(|us| if max == 0.0 { "-".into() } else { duration(us) })

@@ -29,7 +29,7 @@ pub(super) struct Saved {
     pub started: Duration,
     /// The latencies of each second. They fit `record::histogram`.
     pub seconds: Vec<Histogram<u64>>,
-    /// Empty for a run of release 0.1.0.
+    /// The latencies of each kind of operation. Empty for a run of release 0.1.0.
     pub kinds: Vec<(String, Histogram<u64>)>,
 }
 
@@ -105,7 +105,8 @@ fn invalid(path: &Path, why: &str) -> LoadError {
 }
 
 impl Saved {
-    /// The latencies that a thread or an agent has sent, in the form of the two logs.
+    /// Builds a run from the results that a generator thread or a remote load agent has sent: its timeline,
+    /// and the texts of its per-second and per-kind histogram logs.
     pub fn of_logs(timeline: Vec<crate::report::Moment>, [seconds, kinds]: &[String; 2]) -> Option<Saved> {
         let (Log { started, lines }, kinds) =
             (Log::parse(seconds.as_bytes())?, Log::parse(kinds.as_bytes())?.tagged());

@@ -13,7 +13,8 @@ const SLOW_DISK: Duration = Duration::from_millis(50);
 const START_MIN: Duration = Duration::from_millis(200);
 /// The kernel needs a moment to free the ports of a killed node.
 const LENGTH_MIN: Duration = Duration::from_millis(100);
-/// The cluster has recovered when this many ticks reach this share of the normal throughput.
+/// The cluster has recovered when `RECOVERED_TICKS` consecutive ticks of 100 ms average `RECOVERED_SHARE` of
+/// the normal throughput.
 const RECOVERED_TICKS: usize = 10;
 const RECOVERED_SHARE: f64 = 0.9;
 
@@ -144,7 +145,8 @@ impl Fault {
     }
 }
 
-/// The effect of each fault, in the order in which they began.
+/// Computes each fault's outage and recovery time from the recorded timeline, in the order in which the
+/// faults began. The normal throughput is the mean before the first fault.
 pub(super) fn assess(
     faults: &[Fault],
     injected: &[Option<Injected>],
@@ -156,7 +158,7 @@ pub(super) fn assess(
     let mean = |ticks: &[f64]| ticks.iter().sum::<f64>() / ticks.len().max(1) as f64;
     let starts = || injected.iter().flatten().map(|injected| injected.start);
     let calm = &ok[..starts().min().map_or(0, tick_of).min(ok.len())];
-    // Whole seconds if there is one, because bursts repeat every second.
+    // Average over whole seconds if there is at least one, because a bursty workload repeats every second.
     let normal = mean(&calm[if calm.len() < RECOVERED_TICKS { 0 } else { calm.len() % RECOVERED_TICKS }..]);
     let assess_one = |(fault, injected): (&Fault, &Option<Injected>)| {
         let report =
@@ -173,7 +175,8 @@ pub(super) fn assess(
             let window = &ticks[*tick..ticks.len().min(tick + RECOVERED_TICKS)];
             0.0 < normal && normal / 2.0 <= window[0] && RECOVERED_SHARE * normal <= mean(window)
         };
-        // A few good ticks at the end may be noise, so less than a second counts only if no more follows the outage.
+        // A few good ticks at the end may be noise. So a window shorter than a second counts only if at most
+        // a second remains after the outage.
         let has_second = tick_of(from) + RECOVERED_TICKS < ticks.len();
         let starts_end = if has_second { ticks.len() + 1 - RECOVERED_TICKS } else { ticks.len() };
         let recovered = (tick_of(from)..starts_end).find(is_recovered);

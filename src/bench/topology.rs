@@ -1,6 +1,8 @@
 //! [`Topology`]: the groups and shards of a benchmark's cluster, and key names that belong to a chosen group.
 //!
-//! A class is selected by a number in the key, and a partition by a hash tag: `key:0003:{a0Zx}000000000123`.
+//! A *busy* group gets load, and an *idle* one does not. A key's *infix* selects its group: a number selects
+//! the class, and a hash tag the partition, as in `key:0003:{a0Zx}000000000123`. A *probe* is a key that is
+//! written only to check that its group serves.
 
 use super::plan::Plan;
 use super::workload::KEY_PREFIX;
@@ -71,7 +73,8 @@ impl Topology {
     pub fn busy(self) -> u32 {
         self.groups * self.partitions
     }
-    /// Completes the description of a workload.
+    /// Returns the suffix of a workload's description that names the command order, or nothing if the order
+    /// is irrelevant.
     pub fn order(self) -> &'static str {
         match self.relaxed_order {
             true => ", relaxed order",
@@ -150,7 +153,8 @@ fn idle_prefix(number: u32) -> String {
     format!("idle:{number}:")
 }
 
-/// A hash tag for each partition of a class, with its braces. An only partition needs none.
+/// Returns a hash tag for each partition of a class, with its braces. A class with one partition gets an
+/// empty string.
 fn hash_tags(partitions: u32) -> Vec<String> {
     const LETTERS: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     let mut tags = vec![String::new(); partitions as usize];

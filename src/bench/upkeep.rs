@@ -1,4 +1,5 @@
-//! The commands before and after a load: a script's setup, the recall of its searches, and `--clean`.
+//! Runs the commands before and after a load: the setup of a scripted workload, the measurement of its vector
+//! searches' recall, and `--clean`.
 
 use crate::connection::{auth_command, command};
 use crate::error::{GenerateError, LoadError};
@@ -11,10 +12,13 @@ use std::io;
 use std::time::Duration;
 
 const REPLY_WITHIN: Duration = Duration::from_secs(60);
+/// The number of searches from which the recall is measured.
 const QUERIES: usize = 100;
 const RETRIES_MAX: usize = 50;
+/// The error codes after which a command is retried.
 const TRANSIENT: [&str; 5] = ["CLUSTERDOWN", "OVERLOADED", "LOADING", "TRYAGAIN", "INDETERMINATE"];
 
+/// A blocking connection for the commands before and after a load.
 pub(super) struct Upkeep<'a> {
     session: Session,
     plan: &'a Plan,
@@ -160,7 +164,8 @@ impl<'a> Upkeep<'a> {
             return Ok(());
         }
         match self.call(&command(&[&[&b"UNLINK"[..]], keys].concat())) {
-            // Some classes take no command across partitions. A page has long runs of one partition.
+            // Some classes refuse a command that spans partitions, so split the keys in half. That is cheap,
+            // because a `SCAN` page lists many keys of one partition in a row.
             Err(error) if 1 < keys.len() && error.to_string().starts_with("CROSS") => {
                 keys.chunks(keys.len().div_ceil(2)).try_for_each(|half| self.delete(half))
             }

@@ -39,6 +39,7 @@ struct Ready {
     detours: Vec<ReadyDetour>,
 }
 
+/// One port of the proxy: node `from` dials `listen` to reach node `to`.
 #[derive(Deserialize)]
 struct ReadyDetour {
     from: String,
@@ -47,7 +48,8 @@ struct ReadyDetour {
 }
 
 impl Wan {
-    /// Starts a proxy that gives every link this shape, and rewrites the configurations to use it.
+    /// Starts a proxy that gives every link the latency and bandwidth of `shape`, and rewrites the
+    /// configurations to use it.
     pub fn start(program: &Path, sites: &[Site], shape: &Shape) -> Result<Wan, LoadError> {
         Wan::start_between(program, sites, shape, |_, _| true)
     }
@@ -123,7 +125,8 @@ pub(crate) fn redirect(config: &Path, via: impl Fn(u8) -> Option<String>) -> Res
     std::fs::write(config, table.to_string()).map_err(file)
 }
 
-/// [`settings`], and the view-change timeout: a write takes up to five delays, and backups complain at a quarter of it.
+/// Returns [`settings`] plus a view-change timeout of 20 one-way delays. A write takes up to five delays, and
+/// backups complain after a quarter of the timeout.
 pub fn timeouts(shape: &Shape) -> Vec<(&'static str, String)> {
     let mut all = settings(shape);
     if !all.is_empty() {

@@ -2,8 +2,9 @@
 //! [`Change`] decides each next version of the catalog.
 //!
 //! The *parent* class owns the prefix's keys while the class does not exist. A *fence* makes the parent's
-//! groups refuse those keys. The *horizon* is the newest client timestamp that the former groups may have
-//! seen (see `handovers`).
+//! groups refuse those keys. A *handover* records that a prefix's keys have passed to other groups, and its
+//! *horizon* is the newest client timestamp that the former groups may have seen (see `handovers`). A
+//! *replica set*, or *set*, is a run of a class's partitions that have the same members.
 //!
 //! Nothing here does I/O. A driver repeats four steps until [`Change::prepare`] returns `None`:
 //!
@@ -40,7 +41,7 @@ use std::fmt::Write;
 
 /// The smallest group that tolerates one Byzantine member.
 pub const BYZANTINE_MEMBERS_MIN: usize = 4;
-/// Cores count a quota in MiB, in 32 bits.
+/// The largest memory quota. Consensus cores count a quota in MiB, in 32 bits.
 const MEMORY_BYTES_MAX: u64 = (u32::MAX as u64) << 20;
 /// The limit on the versions that one change proposes. It needs at most five, and the rest allows for losing
 /// the compare-and-set to other changes.
@@ -210,16 +211,22 @@ pub enum Finding {
 pub struct Change {
     request: Request,
     cluster: Cluster,
+    /// The cluster's nodes when the change began (`among`).
     nodes: Option<Nodes>,
     /// The first group of the class that this change works on. It distinguishes that class from a later one
     /// with the same name.
     class: Option<GroupId>,
     /// The existing key that has caused the creation to be undone.
     example: Option<Vec<u8>>,
+    /// How many versions this change has proposed.
     versions: u32,
+    /// How many of the new class's nodes hold each partition. `None` for all of them.
     replicas: Option<u8>,
+    /// The nodes to which the operator has confined the class.
     named_nodes: Option<NodeSet>,
+    /// The newest horizon that the groups have reported for the next version.
     horizon: Stamp,
+    /// Whether the class may be dropped although its unreachable members could go on serving.
     accepts_loss: bool,
 }
 
@@ -374,7 +381,8 @@ pub fn check_name(name: &str) -> Result<(), ChangeError> {
     if name == DEFAULT_CLASS { Err(ChangeError::DefaultClass) } else { Ok(()) }
 }
 
-/// Refuses a prefix that is written like a pattern. Classes that an earlier release has created may have one, so `check` allows it.
+/// Refuses a prefix that ends in `*`, like a pattern. `check` allows one, because an existing class may have
+/// it.
 pub fn check_prefix(prefix: &str) -> Result<(), ChangeError> {
     if prefix.trim_end().ends_with('*') { Err(ChangeError::PrefixStar(prefix.into())) } else { Ok(()) }
 }
@@ -406,6 +414,8 @@ fn check_settings(definition: &Definition, cluster: &Cluster) -> Result<(), Chan
     }
 }
 
+/// Checks that a Byzantine-tolerant class would have enough members, an operator key, and a distinct signing
+/// key for every node.
 pub(super) fn check_keys(
     protocol: &'static str,
     members: NodeSet,
@@ -512,7 +522,8 @@ impl Change {
         Ok(Change { replicas, ..self })
     }
 
-    /// Confines the class to the result of [`Request::named_nodes`], also if it exists already. Below feature level 6 that is not recorded.
+    /// Confines the class to `nodes`, the result of [`Request::named_nodes`], even if the class exists
+    /// already. Below feature level 6 that is not recorded.
     pub fn with_named_nodes(self, nodes: Option<NodeSet>) -> Change {
         Change { named_nodes: nodes.filter(|_| level::ATOMICITY <= self.cluster.level), ..self }
     }
@@ -522,13 +533,13 @@ impl Change {
         Change { accepts_loss, ..self }
     }
 
-    /// Whether [`Change::check_reached`] can fail.
+    /// Whether the driver must find out which nodes are reachable and call [`Change::check_reached`].
     pub fn needs_members(&self) -> bool {
         matches!(self.request, Request::Drop(_)) && !self.accepts_loss
     }
 
-    /// Refuses a drop if a group has a quorum outside the `reached` nodes, which will learn of it. `before`
-    /// is the catalog with which the change began.
+    /// Refuses a drop if a group has a quorum outside the `reached` nodes. Only the reached nodes will learn
+    /// of the drop, so that quorum could go on serving. `before` is the catalog with which the change began.
     pub fn check_reached(&self, before: &Catalog, reached: NodeSet) -> Result<(), ChangeError> {
         let name = self.request.name();
         let unreached_quorum = |set: &Class| {
@@ -576,7 +587,8 @@ impl Change {
             },
         };
         let Some((prefix, fence, scan)) = preparation else { return Ok(None) };
-        // A class that has lost a group cannot finish its cancellation, and can only be dropped.
+        // // The class of a cancelled resize may be dropped. If it has lost a group, it cannot finish the
+        // cancellation, and dropping it is the only way out.
         if current.resizing() != class || current.resize().is_some_and(|it| it.phase != Phase::Cancelled) {
             current.check_beside_resize(prefix)?;
         }
@@ -593,7 +605,8 @@ impl Change {
         Ok(Some(preparation))
     }
 
-    /// Returns the prefix, and whether to fence and to scan.
+    /// Returns the prefix, whether to fence and whether to scan, or `None` when the creation is complete.
+    /// `class` is the class of that name in `current`.
     fn prepare_creation<'a>(
         &self,
         current: &Catalog,
@@ -623,6 +636,8 @@ impl Change {
         }
     }
 
+    /// Checks that the class can be added now: the nodes have not changed, no member is leaving, and no
+    /// overlapping class is being created or dropped.
     fn check_new(&self, current: &Catalog, definition: &Definition) -> Result<(), ChangeError> {
         check(current, definition, &self.cluster)?;
         if let Some(Nodes { version, ids, .. }) = &self.nodes {
@@ -691,6 +706,7 @@ impl Change {
         next
     }
 
+    /// Records the named nodes in `next`, and checks that the catalog is not too large.
     fn with_listed_nodes(&self, mut next: Catalog) -> Result<Catalog, ChangeError> {
         self.named_nodes.into_iter().for_each(|nodes| next.name_nodes(self.request.name(), nodes));
         let bytes = next.signed_len();
@@ -701,6 +717,8 @@ impl Change {
         catalog.named(self.request.name()).filter(|class| self.class.is_none_or(|id| id == class.first_group))
     }
 
+    /// Whether the existing `class` has the settings of `definition`, so that a repeated creation refers to
+    /// it.
     fn defines(&self, definition: &Definition, class: &Class, catalog: &Catalog) -> bool {
         let Definition { name: _, protocol, prefix, nodes, partitions, memory_max, locality } = definition;
         let inherits = self.cluster.memory_max.is_some() && protocol.capabilities().is_byzantine();
@@ -713,6 +731,7 @@ impl Change {
     }
 }
 
+/// Formats the node ids, separated by commas.
 pub(super) fn list(nodes: NodeSet) -> String {
     let mut text = String::new();
     for node in nodes.iter() {

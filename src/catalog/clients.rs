@@ -10,6 +10,7 @@ pub(super) use quorate_core::limits::is_native;
 use quorate_core::limits::{NODES_MAX, is_client};
 use quorate_core::wire::members::{NativeClient, client_position};
 
+/// In the groups other than group 1, this is added to the ids 64 to 126 of native clients.
 const OFFSET: u8 = 128;
 /// The first client id that stands for no node, and so needs no shift.
 const UNSHIFTED: u8 = 2 * NODES_MAX as u8 + 1;

@@ -18,7 +18,11 @@
 //! ```
 //!
 //! An *era* is the period between two protocol switches of a class. A *dealing* is a set of threshold key
-//! shares.
+//! shares. A *move* changes a class's members, and its *placement* has the nodes that host it and its current
+//! and target members. A *wide id* is a node's full 32-bit id, which unlike its position is never reused.
+//!
+//! `put` functions append an encoding. `take` functions decode from the front of a slice, and return `None`
+//! for malformed bytes.
 
 use super::regions::Locality;
 use super::sections::Sections;
@@ -126,7 +130,8 @@ impl Catalog {
         out
     }
 
-    /// Classes on the same nodes move together, so each placement is written once.
+    /// Encodes the departed nodes and the placements. Classes on the same nodes move together, so each
+    /// distinct placement is written once, with the list of its classes.
     fn put_moves(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.nodes_changed);
         put_ids(out, &self.departed);
@@ -153,6 +158,8 @@ impl Catalog {
         Some(())
     }
 
+    /// Checks the invariants across classes: their order, group ids, unique names and prefixes, and
+    /// placements.
     fn is_valid(&self) -> bool {
         let classes = &self.classes;
         let is_default = |class: &Class| {
@@ -207,6 +214,8 @@ impl Class {
         }
     }
 
+    /// Decodes a class. `may_be_switching` allows it to contain its previous era's class, which cannot
+    /// contain a further one.
     fn take(bytes: &mut &[u8], may_be_switching: bool) -> Option<Class> {
         let (name, protocol, prefix) = (text(bytes)?, ProtocolKind::named(&text(bytes)?)?, text(bytes)?);
         let first_group = GroupId(u32::from_le_bytes(array(bytes)?));

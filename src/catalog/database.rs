@@ -5,8 +5,8 @@ use std::borrow::Cow;
 
 /// The number of databases.
 pub const COUNT: usize = 16;
-/// Not valid UTF-8, so that no class prefix can extend into it. Its last bytes are arbitrary, so that no
-/// existing key ends with it.
+/// The bytes between a key's name and its database number. They are not valid UTF-8, so that no class prefix
+/// can extend into them. The last ones are arbitrary, so that no ordinary key ends with them.
 const MARK: [u8; 7] = *b"\xffdb\xfe\x8e\x13\xc9";
 
 /// The name that clients know a stored key by, and its database.

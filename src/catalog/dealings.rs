@@ -1,9 +1,9 @@
 //! Supplies the threshold keys of the classes whose protocol needs them (`Capabilities::dealt_keys`). A
 //! *dealing* is one set of key shares for a class's members.
 //!
-//! A new class, a class that has switched protocol, and the new target of a move lack their dealing until the
-//! operator's command adds it. No node accepts such a catalog. Classes with the same members may share a
-//! dealing, because every use of a key names the group.
+//! A new class, a class that has switched protocol, and the target membership of a class whose members change
+//! all lack their dealing until the operator's command adds it. No node accepts such a catalog. Classes with
+//! the same members may share a dealing, because every use of a key names the group.
 
 use super::{Catalog, Configuration};
 use quorate_core::crypto::threshold::{Dealing, Recipients};

@@ -1,9 +1,11 @@
 //! Records the prefixes whose keys have passed to other groups because a class was created or dropped. Such a
 //! record is a *handover*, and needs feature level 6.
 //!
-//! The deduplication records of the `ONCE` command stay behind in the former groups, and those of a dropped
-//! class are lost. So front ends refuse a client whose id is old enough for an earlier attempt to have run in
-//! the former groups. A front end that routes by a catalog also has its handovers.
+//! `ONCE` runs a client's command at most once. Its deduplication records stay behind in the former groups,
+//! and those of a dropped class are lost. A client's id contains a time, so front ends refuse a client whose
+//! id is old enough for an earlier attempt to have run in the former groups. That time limit is the
+//! handover's *horizon*. Handovers are part of the catalog, so a front end that routes to the new groups also
+//! knows them.
 //!
 //! ```text
 //! handovers   count u16 · (length u8 · prefix · horizon u64 · is open u8)...
@@ -14,7 +16,8 @@ use quorate_core::base::Stamp;
 use quorate_core::wire::members::array;
 use std::collections::BTreeMap;
 
-/// Beyond this many, similar prefixes share a handover. That refuses more clients, and never fewer.
+/// Beyond this many handovers, those of similar prefixes are merged. A merged one may refuse more clients,
+/// but never fewer.
 const HANDOVERS_MAX: usize = 128;
 
 /// The last change of the class that owns a prefix.

@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 pub struct InitialPolicies {
     /// The quota of each class that has an eviction policy, by the class's first group. Their versions are 0.
     pub quotas: BTreeMap<GroupId, Quota>,
-    /// The users, rules and healing mode of zero trust. Its first group and token key are ignored: a new cluster has its own.
+    /// The users, rules and healing mode of zero trust. The policy's `first_group` and `token_key` are
+    /// ignored, because a new cluster has its own.
     pub zero_trust: Option<Policy>,
     /// The classes whose nodes the operator has named.
     pub named_nodes: Option<NamedNodes>,
@@ -38,7 +39,8 @@ impl InitialPolicies {
 
     /// The bytes of `cluster.policies`. `None` if the setting is not needed.
     pub fn encode(&self) -> Option<Vec<u8>> {
-        // The token key is a setting of its own, which alone implies a policy without users or rules.
+        // // The key for admin tokens is a separate setting. That setting alone implies a policy without
+        // users or rules, so such a policy is left out here.
         let blank_key = VerifyingKey::default();
         let mut sections = self.sections(Some(blank_key));
         sections.policy.take_if(|policy| **policy == Policy::new(GROUP_ONE, blank_key));

@@ -5,6 +5,11 @@
 //! holds the cluster's metadata. An *era* is the period in which a class runs one protocol, between two
 //! switches.
 //!
+//! A class whose partitions are on different nodes is stored as several [`Class`] values, one for each
+//! *replica set*: consecutive partitions that have the same members. A *move* changes the members of a class,
+//! and a *placement* records them. A node's *position* is its id within groups, from 1 to 63, which a later
+//! node may reuse.
+//!
 //! The catalog is one versioned document that is replaced whole. Version 0 follows from the configuration,
 //! and group 1 orders the later versions.
 
@@ -93,11 +98,13 @@ pub enum ClassState {
 /// The keys with one prefix, and the groups that replicate them. Only `state` changes, except by a switch of its protocol.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Class {
-    /// Only the replica sets of one class, and its groups before and after a resize, share a name.
+    /// The class's name. Only the replica sets of one class, and its groups before and after a resize, share
+    /// a name.
     pub name: String,
     /// The protocol of its groups.
     pub protocol: ProtocolKind,
-    /// Unique in the same way as the name, and empty only for the default class.
+    /// The prefix of its keys. It is unique in the same way as the name, and empty only for the default
+    /// class.
     pub prefix: String,
     /// The group of partition 0. The others follow it.
     pub first_group: GroupId,
@@ -147,7 +154,7 @@ pub struct Catalog {
     pub nodes_changed: u64,
     /// The region of each node.
     pub regions: Regions,
-    /// The optional parts. Fill one only from feature level 4, because older releases cannot read them.
+    /// The optional parts, which may be filled only from feature level 4 on.
     pub sections: Sections,
     /// The operator's signature over [`Catalog::digest`].
     pub signature: Option<HybridSignature>,
@@ -258,8 +265,8 @@ impl Catalog {
         }
     }
 
-    /// Appends a class, without checking the definition. `cluster` supplies all nodes, their keys, the
-    /// operator and the feature level.
+    /// Appends a class, without checking the definition. `cluster` is a template that supplies all nodes,
+    /// their keys, the operator and the feature level.
     fn push(&mut self, definition: &Definition, cluster: &Class, state: ClassState) {
         let Definition { name, protocol, prefix, nodes, partitions, memory_max, locality } =
             definition.clone();
@@ -285,7 +292,8 @@ impl Catalog {
         self.next_group.0 += partitions;
     }
 
-    /// The class of group 1. It has the keys without a matching prefix while it [owns](Catalog::is_owner) them.
+    /// The class of group 1. It has the keys without a matching prefix, unless other groups have taken them
+    /// over ([`Catalog::is_owner`]).
     pub fn default_class(&self) -> &Class {
         &self.classes[0]
     }
@@ -346,7 +354,8 @@ impl Catalog {
         }
     }
 
-    /// Whether this catalog can be a later version of `earlier`: it keeps, switches or drops each class, and revives no group.
+    /// Whether this catalog can be a later version of `earlier`: it keeps or drops each class or switches its
+    /// protocol, and reuses no group id.
     pub fn continues(&self, earlier: &Catalog) -> bool {
         let is_kept = |class: &Class| {
             let is_same = |old: &Class| {
@@ -359,7 +368,8 @@ impl Catalog {
                 .filter(|old| is_same(old));
             same.is_some_and(|old| old.state as u8 <= class.state as u8)
         };
-        // The default class is fixed by each node's configuration, which may lack the keys that were added to the others'.
+        // // The default class is compared only by its protocol and partitions. Each node derives it from its
+        // own configuration, which may lack signing keys that were added to the other nodes' configurations.
         let (first, first_before) = (self.default_class(), earlier.default_class());
         // A class that is being created has no groups, and its version may have lost the compare-and-set. So
         // its ids may be allocated again.
@@ -403,7 +413,8 @@ pub fn shard_of(group: GroupId, shards: u8) -> u8 {
     (group.0.wrapping_sub(GROUP_ONE.0) % u32::from(shards)) as u8
 }
 
-/// The inverse of `client_position`.
+/// The node that has the client id `client` in a group other than group 1. It is the inverse of
+/// `client_position`.
 pub(crate) fn node_at(client: NodeId) -> NodeId {
     NodeId(client.0 - NODES_MAX as u8)
 }

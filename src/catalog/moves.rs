@@ -64,8 +64,8 @@ pub struct Move {
     pub key: Option<(NodeId, VerifyingKey)>,
     /// That node's key for peer connections. The classes of a post-quantum cluster list it too.
     pub link_key: Option<PublicKey>,
-    /// Whether the classes only forget any other key at that position, without adding `key`. See
-    /// [`Move::preceding`].
+    /// Whether this move only removes any other key at `key`'s position from the classes, without adding
+    /// `key`. It clears the position for a new node ([`Move::preceding`]).
     pub vacates: bool,
     /// The number of Byzantine members that the named class, or else the default class, is to tolerate.
     pub faulty: Option<u8>,
@@ -202,9 +202,10 @@ impl Catalog {
 }
 
 impl Move {
-    /// The move that must end before this one, if a class still has the key of an earlier node at the new
-    /// node's position. A group forgets that node's sessions in an epoch without its key. Otherwise a
-    /// Byzantine node could leave a session that blocks its successor's batches.
+    /// Returns the move that must end before this one, if a class still has the key of an earlier node at the
+    /// new node's position. That move removes the key, because a group forgets a position's sessions (its
+    /// records of executed batches) only in an epoch without a key for it. Otherwise a Byzantine node could
+    /// leave a session that blocks its successor's batches.
     pub fn preceding(&self, catalog: &Catalog) -> Option<Move> {
         let ((node, _), (position, key)) = self.to.zip(self.key)?;
         let has_other_key = |class: &Class| {
@@ -270,13 +271,15 @@ impl Move {
             let after = self.place(class, &before, &next)?;
             check_regions(&next, class, &before, &after)?;
             if after != *before {
-                // A node that gives up one partition may get another.
+                // // The node stays among the named nodes of a class that is spread over different nodes,
+                // because it may get another of its partitions.
                 if let Some(node) = self.from.filter(|_| !catalog.is_spread(class)) {
                     next.unname_node(Some(&class.name), node.position());
                 }
                 if class.protocol.capabilities().changes_keys_by_era() {
                     eras::check_spread(&next.regions, class, &before, &after)?;
-                    // During an earlier move the target then differs from the era, so no node accepts this version.
+                    // // If an earlier move is still running, no era begins. The target then differs from the
+                    // era's members, which makes this version invalid, so no node accepts it.
                     if before.target.is_none() {
                         next.replace_class(class.moved(&after));
                     }
@@ -288,9 +291,12 @@ impl Move {
         if CATALOG_BYTES_MAX < bytes { Err(MoveError::TooLarge(bytes)) } else { Ok(next) }
     }
 
-    /// The next version, unsigned, in which one more class with fixed members begins an era with the key of this move. `None` once all such
-    /// classes have that key. [`Catalog::end_switch`] ends the switch. It is also
-    /// `None` for a change of members, whose era [`Move::begin`] begins.
+    /// Changes a key in the protocols that can do so only by restarting their groups. Returns the next
+    /// version, unsigned, in which one more such class begins an era with the key of this move.
+    /// [`Catalog::end_switch`] completes that restart.
+    ///
+    /// Returns `None` once all such classes have the key. It also returns `None` for a change of members,
+    /// whose era [`Move::begin`] begins.
     pub fn begin_era(&self, catalog: &Catalog) -> Result<Option<Catalog>, MoveError> {
         if self.from.is_some() || self.to.is_some() {
             return Ok(None);
@@ -318,6 +324,7 @@ impl Move {
         Ok(None)
     }
 
+    /// Applies this move's key change to a class's target members.
     fn set_keys(&self, goal: &mut Configuration) {
         match self.key {
             Some((node, key)) if self.vacates => {
@@ -331,6 +338,7 @@ impl Move {
         }
     }
 
+    /// The classes that this move may affect: the named one, or all active ones.
     fn classes<'a>(&self, catalog: &'a Catalog) -> Result<Vec<&'a Class>, MoveError> {
         let Some(name) = &self.class else {
             // A class that is being created chose its members from the nodes before this move.
@@ -357,7 +365,9 @@ impl Move {
             && catalog.withholds(class, lost, spare)
     }
 
-    /// The placement of one class after this move has begun in `next`.
+    /// The placement of one class after this move has begun in `next`. Removes the leaving node from the
+    /// target, adds or promotes the joining one, sets the keys and the number of tolerated faults, and checks
+    /// the result.
     fn place(&self, class: &Class, before: &Placement, next: &Catalog) -> Result<Placement, MoveError> {
         let (mut hosts, mut goal) = (before.hosts.clone(), before.goal().clone());
         let role_of = |node: MemberId| before.host(node).and_then(|_| before.goal().role_of(node.position()));
@@ -389,7 +399,8 @@ impl Move {
                 }
             }
         }
-        // A repeated command finds the node gone, and its successor there.
+        // // The leaving node must be a member, unless this command is a repeat that finds the node already
+        // removed and its successor added.
         if let Some(node) = self.from.filter(|_| self.class.is_some() && replaced.is_none())
             && !(goal.retired.contains(node.position())
                 && self.to.is_none_or(|(to, _)| role_of(to).is_some()))
@@ -449,6 +460,7 @@ impl Configuration {
         self.retired.insert(position);
     }
 
+    /// Adds a member whose generation is the catalog's `version`, and returns it as a host.
     fn add(
         &mut self,
         class: &Class,

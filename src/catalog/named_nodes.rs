@@ -2,7 +2,7 @@
 //! Automatic healing, rebalancing, resizing and the removal of a node keep its data on those nodes.
 //!
 //! The class moves to another node only if a command names that node for the class, or as the successor of a
-//! member.
+//! member. A `set` here is one replica set of a class: a run of its partitions that have the same members.
 //!
 //! ```text
 //! named nodes   count u16 · (length u8 · the class's name · positions u64)...
@@ -27,6 +27,7 @@ impl Catalog {
         Some(placements.fold(listed, |all, it| all.or(it.goal().members).without(it.goal().witnesses)))
     }
 
+    /// The named nodes that the catalog records for a class, without its current members.
     pub(super) fn listed_nodes(&self, class: &str) -> Option<NodeSet> {
         self.sections.named_nodes.as_ref()?.get(class).copied()
     }
@@ -79,9 +80,11 @@ impl Catalog {
     }
 }
 
-/// The named nodes that the classes of a configuration imply, or `None` if there are none. The definitions are placed on `all`.
+/// The named nodes that the class definitions in a configuration file imply, or `None` if there are none.
+/// `all` has the nodes on which classes can be placed.
 ///
-/// A class has named nodes if it has one table, and its nodes do not follow from its regions.
+/// A class has named nodes if the file has only one definition for it, whose nodes are not just those that
+/// its regions would select.
 pub fn implied_by(classes: &[Definition], regions: &Regions, all: NodeSet) -> Option<NamedNodes> {
     let named = |class: &Definition| {
         let nodes = class.nodes?;

@@ -1,7 +1,8 @@
 //! [`Placement`]: which nodes host a class, and which members its groups are to have.
 //!
 //! Each group's own log is the authority on its members. A placement tells the nodes where to run replicas
-//! and where to send batches.
+//! and where to send batches. A *move* changes a class's members from the `current` configuration to a
+//! `target`.
 //!
 //! Groups name a node by its *position* (1 to 63), and a *generation* tells the successive holders of a
 //! position apart. A node can leave a class and return, so its generation within a class differs from that in
@@ -53,9 +54,10 @@ pub struct Configuration {
     pub learners: NodeSet,
     /// The voters without a state machine.
     pub witnesses: NodeSet,
-    /// The positions that have left.
+    /// The positions whose members have left.
     pub retired: NodeSet,
-    /// See [`Membership::wide_ids`].
+    /// The id of the current or last holder of each position, where it differs from the position because its
+    /// generation is above 0 ([`Membership::wide_ids`]).
     pub wide_ids: Vec<MemberId>,
     /// The signing keys of all nodes, as in [`Class::keys`]. A key that has replaced [`Class::operator`] is the last, under [`OPERATOR`].
     pub keys: Vec<(NodeId, VerifyingKey)>,
@@ -102,7 +104,8 @@ impl Placement {
     /// The hosts in the form that the replicas of an eventually consistent class need.
     pub fn merging_hosts(&self) -> Hosts {
         let (all, current, goal) = (self.positions(), self.current.members, self.goal().members);
-        // All targets of one move have the same epoch, but each adds a host or makes one leave.
+        // // This epoch must rise with every change. All targets of one move have the same epoch, but each
+        // adds a host or makes one leave, so those hosts are counted too.
         let changes = all.without(current).len() + all.without(goal).len();
         let replicas =
             self.hosts.iter().map(|host| (host.member.position(), host.member.generation())).collect();
@@ -158,14 +161,15 @@ impl Configuration {
         self.keys.iter().find(|(node, _)| *node == position).map(|(_, key)| *key)
     }
 
-    /// The signing keys of all nodes, without the fingerprints of a post-quantum cluster.
+    /// The signing keys of all nodes. The other entries of `keys` are left out: those of the operator and of
+    /// native clients, and the fingerprints of the nodes' post-quantum connection keys.
     pub(crate) fn node_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> {
         self.keys
             .iter()
             .copied()
             .filter(|(id, _)| slot_owner(*id) == *id && *id != OPERATOR && !is_native(*id))
     }
-    /// Whether the fingerprint of a node is listed, or need not be.
+    /// Whether the fingerprint of the node's post-quantum connection key is listed, or the class needs none.
     pub(super) fn has_identity(&self, class: &Class, position: NodeId) -> bool {
         !class.is_post_quantum()
             || self.key_of(identity_slot(position)).is_some_and(|key| key.is_post_quantum())

@@ -23,12 +23,13 @@ pub struct Policy {
     pub first_group: GroupId,
     /// Verifies the operator's tokens for the admin endpoints.
     pub token_key: VerifyingKey,
-    /// The number of the healing mode; `None` for the configured one.
+    /// The mode of automatic healing, as its number. `None` for the mode in the configuration.
     pub healing: Option<u8>,
-    /// The digests of the previous and of the newest table of users. They differ only during a change. The tables are in group 1,
-    /// because any reader of an admin endpoint sees the catalog.
+    /// The digests of the previous and of the newest table of users. They differ only during a change. The
+    /// tables themselves are stored in group 1 and not here, because anyone who may read an admin endpoint
+    /// sees the catalog.
     pub users: [Digest; 2],
-    /// The part that each group keeps in its state.
+    /// Who may write. Each group keeps a copy of this in its replicated state.
     pub writers: Writers,
 }
 

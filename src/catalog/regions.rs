@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 /// The maximum length of a region's name.
 pub(crate) const REGION_BYTES_MAX: usize = 32;
 
-/// The region of each node, by position. Empty in a cluster without regions.
+/// The region of each node, by its position (its number from 1 to 63). Empty in a cluster without regions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Regions(SortedMap<NodeId, String>);
 
@@ -168,6 +168,7 @@ impl Regions {
         self.of(node).map_or("no known region".into(), |region| format!("the region {region}"))
     }
 
+    /// The nodes among `nodes` that are in `region`. Fails if there are none.
     fn among(&self, region: &str, nodes: NodeSet) -> Result<NodeSet, RegionError> {
         match self.nodes(region).and(nodes) {
             _ if self.is_empty() => Err(RegionError::NoRegions),
@@ -228,6 +229,7 @@ impl Definition {
         Ok(placed)
     }
 
+    /// Sets `nodes` and the witness from the locality, and checks them against its regions.
     fn with_members(mut self, regions: &Regions, voters: NodeSet) -> Result<Definition, RegionError> {
         if !self.locality.is_set() {
             return Ok(self);

@@ -1,5 +1,9 @@
 //! [`Resize`]: the catalog's record of a change in a class's number of partitions. The class gets new groups, which take over once they have all its keys. `docs/internals/groups.md#resizing` has the protocol.
 //!
+//! A *replica set*, or `set`, is a run of a class's partitions that have the same members. A class with
+//! several is *spread*, and the *whole* class is all of them together. A *restore* is a resize whose new
+//! groups get their keys from a backup.
+//!
 //! ```text
 //! resize   phase u8 · the first and the end of the old ids, and of the new ones, u32 each · a restore, if the top bit of the phase is set
 //! ```
@@ -107,8 +111,9 @@ impl Catalog {
         self.class_of(GroupId(self.resize()?.from.start))
     }
 
-    /// Whether this replica set currently owns the keys with its prefix. Group 1 may not: it stays when the
-    /// default class leaves it, because it holds the cluster's metadata.
+    /// Whether this replica set currently owns the keys with its prefix. During a resize, the old groups own
+    /// them until the switch, and the new ones after it. Group 1 may own no keys: it holds the cluster's
+    /// metadata, and so remains after the default class has moved to other groups.
     pub fn is_owner(&self, set: &Class) -> bool {
         match self.resize() {
             Some(resize) if resize.from.contains(&set.first_group.0) => resize.phase != Phase::Switched,
@@ -221,7 +226,8 @@ impl Catalog {
         next.next_group.0 += partitions;
         next.sections.resize =
             Some(Resize { phase: Phase::Copying, from: self.whole(old).ids(), to: new.ids(), restore });
-        // The new class could not be recognised as an old class with named nodes, so record them.
+        // // The old class's named nodes may only be inferred from its low feature level. That inference
+        // fails for the new class, so record them.
         if let Some(named) = self.named_nodes(old).filter(|_| quorate_core::base::level::ATOMICITY <= level) {
             next.name_nodes(&old.name, named);
         }
@@ -237,6 +243,8 @@ impl Catalog {
         Ok(next)
     }
 
+    /// Refuses a catalog that would be too large once it is signed. A restore needs space for a second
+    /// signature.
     pub(super) fn check_size(self) -> Result<Catalog, String> {
         let switch_signature = self.restore().map_or(0, |_| self.signed_len() - self.encode().len() + 2);
         match self.signed_len() + switch_signature {
@@ -262,6 +270,7 @@ impl Catalog {
         all
     }
 
+    /// Refuses a resize while another change is unfinished, or if too few groups or group ids are left.
     fn check_resize(&self, partitions: u32) -> Result<(), String> {
         let groups = self.group_count().saturating_add(partitions);
         let ids_left = super::switch::GROUP_IDS_END.saturating_sub(self.next_group.0);
@@ -337,7 +346,7 @@ mod tests {
     use super::*;
     use quorate_core::base::hex::from_hex;
 
-    /// Never regenerate the fixture.
+    /// Never regenerate the fixture: it checks that stored catalogs stay readable.
     #[test]
     fn a_stored_resize_onto_replica_sets_and_added_shards_is_read() {
         let bytes = from_hex(include_str!("resize.hex").trim()).unwrap();

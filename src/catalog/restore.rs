@@ -4,9 +4,10 @@
 //! restore   sources u32 · key 32 · optional (signature 64 · length u16 · cosignature)
 //! ```
 //!
-//! The new groups are complete before the phase `Paused`, and the old ones freeze in the next phase. If the
-//! operator's command died then, no node could sign the switch. So the frozen version carries the signature
-//! of its successor, which any node can then publish.
+//! The new groups have all keys before the phase `Paused`. In the phase `Frozen`, the old groups refuse all
+//! commands until the *switch*, which is the catalog version that makes the new groups serve. If the
+//! operator's command died in between, no node could sign the switch. So the frozen version carries the
+//! switch's signature, and any node can then publish it.
 
 use super::Catalog;
 use super::codec::{put_optional, take_optional};
@@ -23,8 +24,8 @@ use std::sync::Arc;
 pub struct Restore {
     /// The number of partitions that the class has in the backup. Invariant: 1 to [`SLOTS`](super::SLOTS).
     pub sources: u32,
-    /// Verifies the chunks of restored data. It belongs to one run of the command, so neither a node nor
-    /// another run can add any.
+    /// Verifies the signatures on the chunks of restored data. The key belongs to one run of the restore
+    /// command, so neither a node nor another run can add chunks.
     pub key: VerifyingKey,
     /// The operator's signature of the version that follows a frozen one.
     pub switch_signature: Option<HybridSignature>,
@@ -104,9 +105,9 @@ impl Catalog {
     }
 }
 
-/// Marks the `late` hosts as later members. An initial replica of an eventually consistent group serves at
-/// once, so one that was down during the restore would show an empty class. A replica of a later generation
-/// forwards its clients' commands until it has copied the keys.
+/// Marks the `late` hosts, which are down during the restore, as members that joined later (generation 1). An
+/// initial replica of an eventually consistent group serves at once, so one that was down would show an empty
+/// class. A replica that joined later forwards its clients' commands until it has copied the keys.
 fn with_late_members(initial: &Placement, late: NodeSet) -> Placement {
     let mut placement = initial.clone();
     placement.current.epoch = 1;
@@ -125,7 +126,7 @@ mod tests {
     use quorate_core::base::hex::{from_hex, to_hex};
     use quorate_core::crypto::SigningKey;
 
-    /// Never regenerate the fixture.
+    /// Never regenerate the fixture: it checks that stored catalogs stay readable.
     #[test]
     fn a_stored_frozen_restore_yields_its_signed_switch() {
         let default = Class::new_default(ProtocolKind::Raft, 1, NodeSet(0b1110), level::ATOMICITY);

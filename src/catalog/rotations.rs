@@ -1,10 +1,11 @@
 //! [`Rotations`]: the history of the operator key. Each key has signed its successor, so anyone who trusts one key can verify all later ones.
 //!
-//! A rotation is pending while the groups get the new key. The version that completes it is the first that
-//! the new key signs.
+//! A rotation is pending while the groups get the new key. The catalog version that completes it is the first
+//! that the new key signs.
 //!
-//! The classes get the key by an ordinary move. A crash-tolerant group 1 commits its members with the
-//! approval of both keys, so nodes trust them both before and after the revocation.
+//! The classes get the key by an ordinary change of their membership (`moves`). If group 1 is crash-tolerant,
+//! it commits its new membership with the approval of both keys, so nodes trust that membership both before
+//! and after the old key is revoked.
 
 use super::{Catalog, Class};
 use bytes::BufMut;

@@ -8,11 +8,13 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub struct Router {
     catalog: Arc<Catalog>,
+    /// The classes that own their prefixes, each as one value with all its partitions.
     classes: Vec<Class>,
     /// Sorted by prefix, so the default class comes first.
     rows: Vec<Row>,
 }
 
+/// One active class in the index.
 #[derive(Clone, Copy, Debug)]
 struct Row {
     /// An index into `classes`.
@@ -39,12 +41,13 @@ impl Router {
         Router { catalog, classes, rows }
     }
 
-    /// The whole classes that own their prefixes, in any state, in ascending order of id.
+    /// The classes that own their prefixes, in any state, in ascending order of id. Each is one value with
+    /// all its partitions, even if they are on different nodes.
     pub fn classes(&self) -> &[Class] {
         &self.classes
     }
 
-    /// The whole active class that serves keys with this group.
+    /// The active class, with all its partitions, whose keys this group serves.
     pub fn class_with(&self, group: GroupId) -> Option<&Class> {
         let class =
             self.classes[..self.classes.partition_point(|class| class.first_group <= group)].last()?;
@@ -60,8 +63,9 @@ impl Router {
     #[inline]
     pub fn class_of(&self, key: &[u8]) -> &Class {
         let class = |row: &Row| &self.classes[row.class];
-        // Every prefix of the key is also a prefix of the last row that sorts at or before the key.
-        // Prefixes are too short to be worth a call of `memcmp`.
+        // // Find the last row that sorts at or before the key. Every class prefix that matches the key is
+        // also a prefix of that row's, so the longest match is that row or one of its parents. Iterators are
+        // compared because prefixes are too short to be worth a call of `memcmp`.
         let prefix = |row: &Row| class(row).prefix.as_bytes().iter();
         let mut row = &self.rows[self.rows[1..].partition_point(|row| prefix(row).le(key))];
         while !prefix(row).eq(key.iter().take(prefix(row).len())) {

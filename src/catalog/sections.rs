@@ -119,7 +119,8 @@ impl Sections {
         out.push(END);
     }
 
-    /// The caller refuses a repeated, empty or misplaced section, by comparing the encoding.
+    /// Decodes the sections from the front of `bytes`. A repeated, empty or misplaced section is accepted
+    /// here: the caller detects it by encoding the result again and comparing.
     pub(super) fn take(bytes: &mut &[u8]) -> Option<Sections> {
         let mut sections = Sections::default();
         loop {

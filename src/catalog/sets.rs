@@ -14,11 +14,14 @@ use std::sync::Arc;
 /// transactions and indexes.
 pub(crate) const SETS_MAX: u32 = 256;
 
+/// Merges the replica sets of one class into one value with all partitions.
 fn join(sets: &[Class]) -> Class {
     Class { partitions: sets.iter().map(|set| set.partitions).sum(), ..sets[0].clone() }
 }
 
 impl Catalog {
+    /// Whether two adjacent entries are replica sets of the same class. The old and the new groups of a
+    /// resize are not.
     fn are_siblings(&self, one: &Class, next: &Class) -> bool {
         one.name == next.name
             && one.first_group != GROUP_ONE
@@ -40,7 +43,7 @@ impl Catalog {
         &self.classes[at - before..=at + self.classes[at..].windows(2).take_while(is_joined).count()]
     }
 
-    /// Whether the class of this replica set has others.
+    /// Whether the class of this replica set has more than one replica set.
     pub fn is_spread(&self, set: &Class) -> bool {
         1 < self.sets_of(set).len()
     }
@@ -63,7 +66,8 @@ impl Catalog {
         self.class_of(group).filter(|set| name == title || self.is_spread(set))
     }
 
-    /// A name that no other replica set has.
+    /// A name that no other replica set has, such as `orders`, `orders/4` for the set that begins with
+    /// partition 4, or `orders (new)` during a resize.
     pub fn title(&self, set: &Class) -> String {
         let role = match self.resize() {
             _ if self.is_owner(set) => "",
@@ -77,12 +81,14 @@ impl Catalog {
         }
     }
 
-    /// Whether new nodes join this replica set.
+    /// Whether every new node of the cluster joins this replica set, which is so for the default class unless
+    /// it is spread.
     pub(crate) fn is_on_every_node(&self, set: &Class) -> bool {
         set.prefix.is_empty() && !self.is_spread(set)
     }
 
-    /// Places the last class, which is new. With `replicas`, each partition gets that many of its members.
+    /// Places the last class, which is new. With `replicas`, each partition becomes a replica set with that
+    /// many of the class's members. `ids` has the nodes' full ids.
     pub(super) fn place_last(&mut self, replicas: Option<u8>, ids: &[MemberId]) {
         let start = self.classes.len() - 1;
         if let Some(replicas) = replicas {

@@ -5,8 +5,8 @@ use super::{Catalog, shard_of};
 use quorate_core::base::{GROUP_ONE, GroupId, SharedCounter};
 use std::sync::Arc;
 
-/// For each number of shards that a node could use, the first group that is spread over that many, or 0. All
-/// clones share the same map.
+/// Says which groups are spread over how many shards. Element `n - 1` is the id of the first group that is
+/// spread over `n` shards, or 0 if the cluster has never used exactly `n`. All clones share the same map.
 #[derive(Clone, Debug)]
 pub struct ShardMap(Arc<[SharedCounter]>);
 

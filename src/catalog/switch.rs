@@ -1,13 +1,15 @@
 //! Switches a class to another protocol: the two versions of the catalog, and the group ids that keep eras
-//! apart. An *era* is the period in which a class runs one protocol. Nothing here does I/O.
+//! apart. An *era* is the period in which a class runs one protocol. Each era's messages and log records have
+//! the group's id with a *tag* in its top byte, so that they are not confused with another era's. Nothing
+//! here does I/O.
 //!
 //! 1. [`Catalog::begin_switch`] gives the class its new protocol and the next [`Era`]. The nodes then switch
 //!    each group by themselves.
 //! 2. [`Catalog::end_switch`] forgets the previous protocol, once a quorum of every group has the state of
 //!    the new era.
 //!
-//! A class with fixed members gets other members or keys by a switch to the protocol that it already has, as
-//! part of a [`Move`](super::moves::Move).
+//! A class whose protocol cannot change members gets other members or keys by a switch to the protocol that
+//! it already has, as part of a [`Move`](super::moves::Move).
 
 use super::change::{ChangeError, Cluster, check_keys};
 use super::placement::{Configuration, Placement};
@@ -20,7 +22,8 @@ use std::sync::Arc;
 /// Group ids are below this. The bits above hold the tag of an era.
 pub const GROUP_IDS_END: u32 = 1 << 24;
 
-/// The protocols that can continue from each other's state. So can those that count regions.
+/// The protocols that can continue from each other's state. The protocols whose quorums consist of regions
+/// can too, but are not listed.
 pub const SWITCHABLE: [ProtocolKind; 5] = [
     ProtocolKind::Raft,
     ProtocolKind::Paxos,
@@ -36,9 +39,9 @@ pub struct Era {
     pub number: u32,
     /// The epoch of its initial members. It is above all earlier ones, so no signature of an earlier era counts in this one.
     pub epoch: u64,
-    /// See [`Configuration::retired`].
+    /// The positions (node numbers) whose members had left when the era began ([`Configuration::retired`]).
     pub retired: NodeSet,
-    /// See [`Configuration::wide_ids`].
+    /// The full ids of the positions that have been reused, when the era began ([`Configuration::wide_ids`]).
     pub wide_ids: Vec<MemberId>,
     /// During a switch, the class as it was before. Invariant: that class has no `previous` of its own.
     pub previous: Option<Arc<Class>>,
@@ -74,15 +77,16 @@ pub enum SwitchError {
     Pinned { name: String, protocol: &'static str },
 }
 
-/// The id under which a group's messages travel and its records are logged in an era. In era 0 it is the group's own.
+/// The id under which a group's messages travel and its records are logged in an era. In era 0 it is the
+/// group's own id. Later eras use the tags 1 to 255 in rotation.
 #[inline]
 pub fn tagged(group: GroupId, era: u32) -> GroupId {
     let tag = era.checked_sub(1).map_or(0, |earlier| earlier % 255 + 1);
     GroupId(group.0 | (tag * GROUP_IDS_END))
 }
 
-/// The id under which a replica logs that it is ready to enter `era`. No log of the group has that id then, because at most two
-/// consecutive eras have one.
+/// The id under which a replica logs that it is ready to enter `era`. It has the tag of an era about 128
+/// switches away. That tag is unused, because a replica keeps the records of at most two consecutive eras.
 pub fn ready_marker(group: GroupId, era: u32) -> GroupId {
     tagged(group, era % 255 + 128)
 }
@@ -104,8 +108,8 @@ impl Class {
         self.era.previous.as_ref().map_or(0, |previous| previous.faulty).max(self.faulty).into()
     }
 
-    /// The number of members that must have a group's state before a switch goes on. The others, even with the Byzantine ones, are then
-    /// no quorum of the new protocol.
+    /// The number of members that must have a group's state before a switch goes on. The remaining members,
+    /// even together with the Byzantine ones, are then too few for a quorum of the new protocol.
     pub fn switch_quorum(&self) -> usize {
         match self.switch_faulty() {
             0 => self.members.len() / 2 + 1,
@@ -114,8 +118,8 @@ impl Class {
     }
 
     /// The class whose members, [`Class::switch_quorum`] and [`Class::switch_faulty`] decide when this era
-    /// may begin. If the era has other members, that is the previous class, because only its members can
-    /// reach the old era's stop slot.
+    /// may begin. If the protocol stays and the era changes members or keys, that is the previous class,
+    /// because only its members can reach the last slot of the old era's log.
     pub fn switch_deciders(&self) -> &Class {
         self.era.previous.as_deref().filter(|previous| previous.protocol == self.protocol).unwrap_or(self)
     }
@@ -127,6 +131,7 @@ impl Class {
         identity(self) == identity(earlier) && (earlier.era.number < self.era.number || has_ended())
     }
 
+    /// This class as it is once its switch has ended.
     fn settled(&self) -> Class {
         Class { era: Era { previous: None, ..self.era.clone() }, ..self.clone() }
     }

@@ -17,8 +17,8 @@ pub struct Tolerance {
     pub reachable: usize,
     /// How many more may fail. `None` without a quorum.
     pub may_fail: Option<usize>,
-    /// The failures that its fault model could tolerate on all voters of the cluster, or of the regions that
-    /// it is confined to.
+    /// How many failures its protocol could tolerate if the class ran on all voters of the cluster, or of the
+    /// regions that it is confined to.
     pub suggested: usize,
 }
 
@@ -59,7 +59,8 @@ impl Catalog {
         if !class.protocol.capabilities().needs_regions() || self.regions.is_empty() {
             return voters.and(up).len().checked_sub(members.quorum(class));
         }
-        // A region takes part while it has a majority. The regions that lose theirs soonest fail first.
+        // // A region takes part while a majority of its members is up. Assume the worst case, in which the
+        // regions that need the fewest failures to lose that majority fail first.
         let regions = self.regions.split(voters);
         let to_stop = |region: &NodeSet| region.and(up).len().saturating_sub(region.len() / 2);
         let mut costs: Vec<usize> = regions.iter().map(to_stop).collect();

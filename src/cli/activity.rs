@@ -29,7 +29,7 @@ pub(crate) struct Sample {
     pub detection: Value,
 }
 
-/// Asks the first endpoint that answers, and keeps to it.
+/// The admin endpoints to sample. It queries the first that answers, and keeps using that one.
 pub(crate) struct Sampler(pub Vec<String>);
 
 impl Sampler {
@@ -83,12 +83,12 @@ impl Activity {
         Activity(nodes.collect())
     }
 
-    /// One stage on each node.
+    /// Returns each node's latencies for one stage of the request path.
     pub fn by_node(&self, stage: Stage) -> impl Iterator<Item = (u32, &Histogram)> {
         self.0.iter().filter_map(move |(id, node)| Some((*id, stage_of(node, stage)?)))
     }
 
-    /// One stage on all nodes.
+    /// Returns the latencies of one stage, merged over all nodes.
     pub fn stage(&self, stage: Stage) -> Histogram {
         let mut all = Histogram::default();
         self.by_node(stage).for_each(|(_, latency)| all.merge(latency));

@@ -54,7 +54,9 @@ pub(super) struct EventsArgs {
 /// An answer to `GET /audit`, or an export.
 #[derive(Deserialize)]
 struct Page {
+    /// The sequence number of the oldest entry that the node still has.
     first: u64,
+    /// The sequence number of its newest entry.
     last: u64,
     entries: Vec<Value>,
 }
@@ -93,7 +95,8 @@ fn fetch(address: &str, after: Option<u64>, limit: u64) -> Result<Page, Failure>
     Ok(all)
 }
 
-/// The result of the first node that answers. A node's own reason says more than a missing connection.
+/// Returns the result of the first node that succeeds. If all fail, it prefers an error that a node sent to a
+/// failed connection.
 pub(super) fn from_any<T>(
     addresses: &[String],
     ask: impl Fn(&str) -> Result<T, Failure>,
@@ -158,7 +161,8 @@ pub(super) fn events(args: &EventsArgs, addresses: &[String], output: Output) ->
     Ok(())
 }
 
-/// One copy of the trail, if it is a whole chain. A node's must reach from its `first` to its `last`.
+/// Decodes one copy of the trail and verifies its hash chain. With `is_whole`, as for a node's copy, it must
+/// also have every entry from `first` to `last`.
 fn check(page: &Page, is_whole: bool) -> Result<Vec<Entry>, String> {
     let entries = page.decoded()?;
     audit::verify(&entries)?;

@@ -17,7 +17,7 @@ pub fn run(args: &BenchArgs, output: Output) -> Result<(), Failure> {
     if outcome.as_ref().is_err_and(|failure| failure.exit == Exit::Usage) {
         return outcome;
     }
-    let cleaned = args.clean().map(|said| said.into_iter().for_each(|text| output.progress()(&text)));
+    let cleaned = args.clean().map(|message| message.into_iter().for_each(|text| output.progress()(&text)));
     outcome.and(cleaned.map_err(Failure::from))
 }
 
@@ -110,7 +110,7 @@ fn most_succeeded(measured: &Measured) -> Result<(), Failure> {
     Err(Failure::new(Exit::ServerError, format!("{what}; {why}")))
 }
 
-/// Returns the most severe failure. A violation ranks highest, and an undecided check lowest.
+/// Returns the most severe failure. A failed check ranks highest, and an undecided one lowest.
 fn most_severe(failures: impl IntoIterator<Item = Failure>) -> Result<(), Failure> {
     let weight = |failure: &Failure| match failure.exit {
         Exit::CheckFailed => 0,

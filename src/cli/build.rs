@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
-/// The directory is explicit, because unpacked sources may lie inside another repository.
+/// Runs `git rev-parse`. It names the Git directory explicitly, because unpacked sources may lie inside
+/// another repository.
 fn rev_parse(arguments: &[&str]) -> Option<String> {
     let output =
         Command::new("git").args(["--git-dir=../../.git", "rev-parse"]).args(arguments).output().ok()?;

@@ -24,14 +24,14 @@ pub struct CharterArgs {
     to: PathBuf,
 }
 
-/// Reads a chain from a file with `believe`. Without a file, the chain has only the initial members.
+/// Reads a chain from a file with the given reader. Without a file, the chain has only the initial members.
 pub fn read(
     config: &Resolved,
     path: Option<&Path>,
-    believe: impl FnOnce(&Resolved, &Path) -> Result<CertificateChain, String>,
+    read_file: impl FnOnce(&Resolved, &Path) -> Result<CertificateChain, String>,
 ) -> Result<CertificateChain, Failure> {
     let Some(path) = path else { return Ok(members::initial_chain(config)) };
-    believe(config, path).map_err(|why| {
+    read_file(config, path).map_err(|why| {
         let message = format!(
             "{}: {why}; export the epoch certificate chain again with `quorate ctl members charter`",
             path.display()

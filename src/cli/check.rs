@@ -76,8 +76,9 @@ fn check_history(args: &HistoryArgs, output: Output) -> Result<(), Failure> {
     let (history, format) = read_at_most(&args.file, args.format, args.max_size)?;
     let within = Duration::from_secs(args.timeout);
     let mut watch = Watch::new(within, args.memory, history.operations.len(), started);
-    let report = history::verdict::check_keys(&history, args.model, &mut watch, args.all_keys)
-        .map_err(|nonsense| Failure::new(Exit::Error, format!("{}: {nonsense}", args.file.display())))?;
+    let report = history::verdict::check_keys(&history, args.model, &mut watch, args.all_keys).map_err(
+        |why_invalid| Failure::new(Exit::Error, format!("{}: {why_invalid}", args.file.display())),
+    )?;
     watch.finish();
     if let (Some(path), Verdict::NotLinearizable) = (&args.html, report.verdict) {
         let page = timeline::page(&args.file.display().to_string(), &history, &report);

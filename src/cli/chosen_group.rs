@@ -12,8 +12,9 @@ use std::ops::Range;
 /// One group, or all groups of a class.
 #[derive(Clone, Debug)]
 pub(super) struct ChosenGroup {
-    /// The first of them.
+    /// The group that was named, or the first group of the class.
     pub first: Listed,
+    /// The ids of all chosen groups.
     ids: Range<u32>,
 }
 
@@ -50,13 +51,13 @@ impl ChosenGroup {
         if !is_id && name != DEFAULT_CLASS && check_name(name).is_err() {
             return Err(failure);
         }
-        let mut is_denied = false;
+        let mut is_absent = false;
         for address in addresses {
             match first_group(address, name) {
                 Ok(Some(first)) if is_id => return Ok(ChosenGroup { ids: first.id..first.id + 1, first }),
                 Ok(Some(first)) => return ChosenGroup::of_class(first, partition, typed),
-                Ok(None) => is_denied = true,
-                Err(error) if !is_denied && Some(address) == addresses.last() => failure = error.into(),
+                Ok(None) => is_absent = true,
+                Err(error) if !is_absent && Some(address) == addresses.last() => failure = error.into(),
                 Err(_) => {}
             }
         }
@@ -80,6 +81,7 @@ impl ChosenGroup {
         }
     }
 
+    /// Whether `group` is among the chosen groups.
     pub fn includes(&self, group: GroupId) -> bool {
         self.ids.contains(&group.0)
     }

@@ -91,7 +91,7 @@ pub(super) fn read_key(path: &Path) -> Result<SecretKey, Failure> {
     })
 }
 
-/// Creates a driver through which a bench acts as this native client.
+/// Creates an I/O driver with this native client embedded, so that a bench runs the client on its own thread.
 pub(super) fn beside(client: &NativeClient) -> Result<Box<dyn Driver>, LoadError> {
     let begin = || -> Result<Box<dyn Driver>, Failure> {
         let config = Settings::of(&client.config, &client.set).resolve()?;

@@ -1,4 +1,8 @@
 //! `quorate ctl compact`: erases deleted and overwritten data from the files of all members.
+//!
+//! It first waits until queued writes and the writes of eventually consistent groups have been replicated.
+//! Then it starts a compaction on every node, and polls until all have finished. If a member is missing, the
+//! others run a *partial* compaction.
 
 use crate::backup::count;
 use crate::exit::{Exit, Failure};
@@ -26,26 +30,30 @@ pub(crate) struct CompactArgs {
     wait: u64,
 }
 
-/// A node's answer.
+/// A node's answer to `/compaction`.
 #[derive(Deserialize)]
 struct State {
     node: u32,
     members: Vec<u32>,
+    /// The node's incarnation, which changes when it restarts.
     boot: u64,
+    /// The number of the node's latest compaction.
     number: u64,
     done: bool,
+    /// The groups that the compaction still waits for.
     waiting: Vec<u32>,
     /// What the first of those groups waits for.
     awaited: Option<String>,
-    /// One of them that has committed nothing for the compaction yet.
+    /// One of those groups that has not yet committed anything for the compaction.
     silent: Option<u32>,
     /// An error after which the node tries again.
     failure: Option<String>,
-    /// `None` from release 0.3.0, which does not look for such files.
+    /// The files that the compaction could not erase. `None` from release 0.3.0, which does not look for such
+    /// files.
     kept: Option<Vec<Kept>>,
     #[serde(default)]
     queue: Queue,
-    /// By eventual group.
+    /// The replication progress of each eventually consistent group, by id.
     spreads: BTreeMap<String, Spread>,
 }
 
@@ -58,14 +66,15 @@ struct Kept {
     why: String,
 }
 
-/// The sequence of a node's next queued write, and that of its oldest without a result.
+/// The progress of the writes that a node has queued in `deferred.log`: the sequence number of the next one,
+/// and that of the oldest without a result.
 #[derive(Deserialize, Default)]
 struct Queue {
     next: u64,
     oldest: u64,
 }
 
-/// How many of a replica's own writes all its peers have.
+/// How many writes a replica has accepted, and how many of them all its peers have.
 #[derive(Deserialize)]
 struct Spread {
     written: u64,
@@ -116,9 +125,10 @@ impl Run<'_> {
         Ok(states)
     }
 
-    /// Polls until `lacks` reports nothing for any node, and returns their last states. Nodes that are still
-    /// behind at the deadline drop out. Returns `None` when the first member drops out, because the others
-    /// might wait for it forever.
+    /// Polls until `lacks` reports nothing for any node, and returns their last states. `lacks` gets a node's
+    /// state at the start and now, and describes what the node still has to do. Nodes that are still behind
+    /// at the deadline drop out. Returns `None` when the first member drops out, because the others might
+    /// wait for it forever.
     fn wait(
         &mut self,
         lacks: impl Fn(&State, &State) -> Option<String>,
@@ -163,7 +173,7 @@ impl Run<'_> {
     /// Compacts the nodes that take part, and returns their last states.
     fn compact(&mut self) -> Result<Vec<State>, Failure> {
         if self.absent().is_empty() {
-            self.wait(unshared)?;
+            self.wait(unreplicated)?;
         }
         loop {
             let query = if self.absent().is_empty() { "" } else { "?partial" };
@@ -176,9 +186,10 @@ impl Run<'_> {
     }
 }
 
-/// Describes the writes that a node has yet to replicate. A deletion that reached a replica later would come
-/// after its purge.
-fn unshared(first: &State, now: &State) -> Option<String> {
+/// Describes the writes from before the state `first` that a node has yet to replicate. They must be
+/// replicated first, because a deletion that reached a replica after its compaction would leave the data in
+/// its files.
+fn unreplicated(first: &State, now: &State) -> Option<String> {
     if now.queue.oldest < first.queue.next {
         return Some("waits for the queued writes in its file deferred.log to run".into());
     }
@@ -191,6 +202,7 @@ fn unshared(first: &State, now: &State) -> Option<String> {
         .map(|(id, _)| format!("waits for its writes to reach all members of group {id}"))
 }
 
+/// Describes what a node's compaction still has to do, or returns `None` if it has finished.
 fn unfinished(first: &State, now: &State) -> Option<String> {
     let awaited = now.awaited.as_ref().map_or(String::new(), |what| format!(" {what}"));
     match (&now.waiting[..], &now.failure) {

@@ -379,7 +379,8 @@ fn status_of(address: &str, group: GroupId) -> Result<Facts, ClientError> {
     })
 }
 
-/// Keeps the answers that count towards a group's majority. A silent node may be any node, so it counts while members are missing.
+/// Keeps the answers that count towards a group's majority: those of its members. A node that did not answer
+/// has an unknown id, so one such error is kept for each member without an answer.
 fn of_members(mut answers: Vec<Answered>, members: &[u8]) -> Result<Vec<Answered>, Failure> {
     answers.retain(|(_, answer)| answer.as_ref().map_or(true, |facts| members.contains(&facts.node)));
     let mut missing =
@@ -434,7 +435,8 @@ impl NodeReport {
         Ok(NodeReport { address: address.to_string(), facts, answer, group })
     }
 
-    /// The same for a group other than group 1, which has no native clients.
+    /// Derives the report for a group other than group 1, with that group's members and roles. Such a group
+    /// has no native clients.
     fn within(&self, group: &Listed) -> NodeReport {
         let with_role = |member: &Value| {
             let position = member["position"].as_u64().or(member["id"].as_u64())? as u8;
@@ -484,7 +486,7 @@ pub(crate) fn present(config: &Resolved) -> Vec<String> {
 }
 
 /// Returns the leader that a majority of the queried nodes names.
-fn agreed(answers: &[Answered]) -> Option<u8> {
+fn majority_leader(answers: &[Answered]) -> Option<u8> {
     let named: Vec<u8> = answers.iter().filter_map(|(_, a)| a.as_ref().ok()?.leader).collect();
     let votes = |leader: u8| named.iter().filter(|n| **n == leader).count();
     named.iter().copied().find(|leader| answers.len() < 2 * votes(*leader))
@@ -545,12 +547,12 @@ fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Resul
     let nodes: Vec<Value> = answers.iter().map(as_json).collect();
     output.print(
         || warnings.iter().fold(text, |text, warning| format!("{text}warning: {warning}\n")),
-        || json!({"group": group.unwrap_or(GROUP_ONE).0, "leader": agreed(answers), "nodes": nodes, "partition": view, "warnings": warnings,
+        || json!({"group": group.unwrap_or(GROUP_ONE).0, "leader": majority_leader(answers), "nodes": nodes, "partition": view, "warnings": warnings,
                   "unfinished": unfinished, "classes": redundancy.classes, "usage": sample.overview.usage, "health": health}),
     );
     match answers.iter().find_map(|(_, facts)| facts.as_ref().ok().filter(|facts| facts.is_leaderless())) {
         Some(facts) => check_quorum(answers, &facts.protocol),
-        None => agreed(answers).map(drop).ok_or_else(|| no_leader(answers)),
+        None => majority_leader(answers).map(drop).ok_or_else(|| no_leader(answers)),
     }?;
     outage.map_or(Ok(()), |finding| Err(Failure::new(Exit::Unhealthy, finding.text.clone())))
 }
@@ -571,7 +573,8 @@ fn check_quorum(answers: &[Answered], protocol: &str) -> Result<(), Failure> {
     Err(Failure::new(Exit::Unhealthy, message))
 }
 
-/// What one node of each side of the network reports. The side of the most nodes comes first.
+/// Samples one node on each side of a network split, or a single node if there is none. The side with the
+/// most nodes comes first.
 fn sample_sides(addresses: &[String], facts: &[&Facts]) -> Vec<Sample> {
     let mut sides = BTreeMap::<_, Vec<String>>::new();
     for (address, facts) in addresses.iter().zip(facts) {
@@ -582,7 +585,8 @@ fn sample_sides(addresses: &[String], facts: &[&Facts]) -> Vec<Sample> {
     sides.into_iter().filter_map(|side| Sampler(side).sample().ok()).collect()
 }
 
-/// The verdict of all sides together, and a class that takes no writes on any of them.
+/// Returns the health that all sides report together, and an outage of a class that takes writes on none of
+/// the sides, if there is one.
 fn combined_health<'a>(samples: &'a [Sample], class: Option<&str>) -> (Health, Option<&'a Finding>) {
     let known =
         || samples.iter().map(|sample| &sample.overview.health).filter(|it| it.state != State::Unknown);
@@ -733,7 +737,7 @@ fn members(
 }
 
 fn leader(answers: &[Answered], output: Output) -> Result<(), Failure> {
-    let leader = agreed(answers).ok_or_else(|| no_leader(answers))?;
+    let leader = majority_leader(answers).ok_or_else(|| no_leader(answers))?;
     let named = answers.iter().filter_map(|(_, a)| a.as_ref().ok()).filter(|f| f.leader == Some(leader));
     let newest = named.map(Facts::epoch_term).max();
     output.print(
@@ -745,18 +749,18 @@ fn leader(answers: &[Answered], output: Output) -> Result<(), Failure> {
 
 /// Asks the leader to let another node lead. The nodes' status trails an election, so this waits until it names the real leader.
 fn transfer(nodes: &Nodes, to: Option<u8>, token: Token, output: Output) -> Result<(), Failure> {
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     loop {
         let answers = nodes.ask()?;
         let Err(failure) = transfer_once(nodes, &answers, to, token.clone(), output) else { return Ok(()) };
         let has_majority = answers.len() < 2 * answers.iter().filter(|(_, answer)| answer.is_ok()).count();
-        let is_changing = match agreed(&answers) {
+        let is_changing = match majority_leader(&answers) {
             Some(_) => {
                 ["is the leader; send", "no leader is known"].iter().any(|why| failure.message.contains(why))
             }
             None => has_majority && !is_leaderless(&answers),
         };
-        if !is_changing || HTTP_TIMEOUT <= begun.elapsed() {
+        if !is_changing || HTTP_TIMEOUT <= started.elapsed() {
             return Err(failure);
         }
         std::thread::sleep(std::time::Duration::from_millis(50));
@@ -770,7 +774,7 @@ fn transfer_once(
     token: Token,
     output: Output,
 ) -> Result<(), Failure> {
-    let leader = agreed(answers).ok_or_else(|| no_leader(answers))?;
+    let leader = majority_leader(answers).ok_or_else(|| no_leader(answers))?;
     let leads = |answered: &&Answered| answered.1.as_ref().is_ok_and(|facts| facts.node == leader);
     let (address, _) = answers.iter().find(leads).ok_or_else(|| {
         let message = format!(
@@ -816,10 +820,10 @@ mod tests {
 
     #[test]
     fn the_leader_is_the_node_that_a_majority_names() {
-        assert_eq!(agreed(&[answer(1, Some(2)), answer(2, Some(2)), silent()]), Some(2));
-        assert_eq!(agreed(&[answer(1, Some(2)), silent(), silent()]), None);
-        assert_eq!(agreed(&[answer(1, Some(1)), answer(2, Some(2))]), None);
-        assert_eq!(agreed(&[answer(1, Some(3))]), Some(3));
+        assert_eq!(majority_leader(&[answer(1, Some(2)), answer(2, Some(2)), silent()]), Some(2));
+        assert_eq!(majority_leader(&[answer(1, Some(2)), silent(), silent()]), None);
+        assert_eq!(majority_leader(&[answer(1, Some(1)), answer(2, Some(2))]), None);
+        assert_eq!(majority_leader(&[answer(1, Some(3))]), Some(3));
     }
 
     #[test]
@@ -844,9 +848,9 @@ mod tests {
     #[test]
     fn only_members_count_towards_the_majority_of_a_group() {
         let five = || vec![answer(1, Some(1)), answer(2, Some(1)), answer(3, None), silent(), silent()];
-        assert_eq!(agreed(&five()), None);
-        assert_eq!(agreed(&of_members(five(), &[1, 2, 4]).unwrap()), Some(1));
-        assert_eq!(agreed(&of_members(five(), &[1, 4, 5]).unwrap()), None);
+        assert_eq!(majority_leader(&five()), None);
+        assert_eq!(majority_leader(&of_members(five(), &[1, 2, 4]).unwrap()), Some(1));
+        assert_eq!(majority_leader(&of_members(five(), &[1, 4, 5]).unwrap()), None);
         assert_eq!(of_members(vec![answer(3, None)], &[1, 2]).unwrap_err().exit, Exit::Usage);
     }
 

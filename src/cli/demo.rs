@@ -147,13 +147,13 @@ fn layout(args: &DemoArgs, dir: PathBuf) -> Result<Layout, Failure> {
         None => wanted,
     };
     match wanted.dir.join("node-1.toml").exists() {
-        true => init::open(&wanted.dir).and_then(|found| same(args, found)),
+        true => init::open(&wanted.dir).and_then(|found| check_flags_match(args, found)),
         false => init::create_with(&wanted, &args.topology),
     }
 }
 
 /// Checks that the flags match the existing cluster. A flag that differs is refused, not ignored.
-fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
+fn check_flags_match(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
     let first = &found.nodes[0];
     let config = found.first_config()?;
     let (wanted, cluster) = (&args.topology, &config.cluster);
@@ -222,7 +222,8 @@ fn refuse_changed(layout: &Layout, config: &Resolved) -> Result<(), Failure> {
     Err(Failure::usage(message))
 }
 
-/// Waits for a signal, and reports each node that dies meanwhile. Returns how many died.
+/// Waits for a stop signal, advances `--chaos`, and reports each node that dies meanwhile. Returns how many
+/// died.
 fn watch(
     children: &mut Children,
     mut chaos: Option<Chaos>,

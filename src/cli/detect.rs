@@ -1,4 +1,7 @@
-//! `quorate detect eval`: measures the fault detectors on labelled simulator faults and on clean runs. `replay` runs them on recorded features.
+//! `quorate detect eval`: measures the fault detectors on labelled simulator faults and on runs without
+//! faults. `replay` runs them on recorded features, which are the measurements that the detectors read.
+//!
+//! The evaluation has two *halves*: the tuning set and the held-out set.
 
 use super::exit::Failure;
 use super::output::{Output, columns};

@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// `/evidence` is left out, because a proof can hold the commands of clients.
+/// The admin paths that a debug bundle collects, each with its file name. `/evidence` is left out, because a
+/// proof can hold the commands of clients.
 const COLLECTED: [(&str, &str); 15] = [
     ("/statusz", "status.json"),
     ("/host", "host.json"),

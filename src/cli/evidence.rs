@@ -95,7 +95,8 @@ pub(super) fn run(
     }
 }
 
-/// A proof that cannot be decoded counts as group 1's, where it is found invalid.
+/// Returns the group that a proof concerns. A proof that cannot be decoded is assigned to group 1, whose
+/// verification then finds it invalid.
 fn group_of(proof: &[u8]) -> GroupId {
     registry::read_evidence(proof).map_or(GROUP_ONE, |claim| claim.group)
 }
@@ -130,7 +131,8 @@ fn verify_in(catalog: &Catalog, group: GroupId, config: &Resolved, proof: &[u8])
             if current.epoch == 0 {
                 return verify(current);
             }
-            // Without the certificates, a slot does not show its epoch. So a proof that fails may be of one in between.
+            // Without the epoch certificates, the proof's slot does not show its epoch. A proof that fails
+            // with both key sets may belong to an epoch in between, so its verdict is unknown.
             let mut verdicts = [current, class.membership()].into_iter().map(verify);
             verdicts
                 .find(|verdict| matches!(verdict, Verdict::Valid(_) | Verdict::Unsigned(_)))

@@ -131,7 +131,8 @@ pub(crate) struct Selection<'a> {
     pub prefix: &'a str,
 }
 
-/// Writes one class of a backup to a new RDB file. Returns what it has left out, and the commands that create the indexes.
+/// Writes one class of a backup to a new RDB file. Returns a report of the keys that were left out, and the
+/// commands that create the indexes.
 pub(crate) fn convert_class<'a>(
     reader: Reader<BufReader<File>>,
     selection: Selection<'a>,
@@ -170,7 +171,8 @@ struct Converter<'a> {
     indexes: Vec<Argv>,
     has_json: bool,
     has_field_deadlines: bool,
-    /// The first keys with `write::Value::has_ambiguous_trailer`.
+    /// The first few streams whose encoding crashes some Redis and Valkey releases
+    /// (`write::Value::has_ambiguous_trailer`). The report warns about them.
     ambiguous: Vec<String>,
 }
 
@@ -209,7 +211,8 @@ impl<'a> Converter<'a> {
         self.selection.as_ref().is_none_or(|it| has_group(it.class))
     }
 
-    /// The directory must outlive the state.
+    /// Starts loading one group's state, with a temporary directory for its long values. The directory must
+    /// outlive the state.
     fn import(&self, group: GroupId) -> Result<(Import<'static>, TempDir), Failure> {
         let scratch = tempfile::tempdir_in(self.directory).map_err(|error| self.unwritable(&error))?;
         let values = ValueFiles::offline(scratch.path(), 0, crate::settings::cache_bytes()?);
@@ -252,6 +255,8 @@ impl<'a> Converter<'a> {
         Ok(())
     }
 
+    /// Converts the class `name` from the data directories of stopped nodes (`--survivor`), whose
+    /// configuration files are `files`.
     fn read_survivors(&mut self, files: &[PathBuf], name: &str, output: Output) -> Result<(), Failure> {
         let survivors = force::open(files, output)?;
         let ((manifest, _), queued) = (describe(&survivors)?, QueuedWrites::read(&survivors)?);
@@ -286,11 +291,15 @@ impl<'a> Converter<'a> {
         Ok(())
     }
 
+    /// Writes the keys that one group serves to the RDB file, and collects the commands that create its
+    /// indexes.
     fn convert(&mut self, manifest: &Manifest, group: GroupId, mut state: Imported) -> Result<(), Failure> {
         state.write_values().map_err(|error| self.unwritable(&error))?;
         let Converter { out, selection, report, indexes, has_json, has_field_deadlines, ambiguous, .. } =
             self;
-        // Partitions on different nodes are listed as classes with one prefix. Beside those, group 1 serves no keys.
+        // The manifest lists partitions with different members as several classes with the same prefix, so
+        // classes are compared by prefix. Group 1 serves keys only if it is the first group of the matching
+        // class.
         let prefix = manifest.groups().find(|(id, _)| *id == group).map(|(_, class)| &class.prefix);
         // The key whose parts are being written.
         let mut current = None;

@@ -1,4 +1,5 @@
-//! `quorate ctl feature-level`: shows the cluster's feature level and what holds it back, and raises it past dead members.
+//! `quorate ctl feature-level`: shows the cluster's feature level and the members that hold it back.
+//! `--excuse` raises the level without waiting for dead members.
 
 use super::exit::{Exit, Failure};
 use super::output::Output;
@@ -37,7 +38,7 @@ pub(super) fn run(
     if !args.excuse.is_empty() && survey.level() < survey.newest() {
         let (token, level) = (token()?, survey.level());
         let ids: Vec<String> = args.excuse.iter().map(u8::to_string).collect();
-        let (begun, mut reported) = (Instant::now(), BTreeSet::new());
+        let (started, mut reported) = (Instant::now(), BTreeSet::new());
         // A node that is starting may answer late, and its level also rises while it replays its log.
         while survey.level() < survey.common(&args.excuse).max(level + 1) {
             // Every live member must agree, so that in a PBFT group no Byzantine member can excuse another.
@@ -45,7 +46,7 @@ pub(super) fn run(
                 let client = Client::new(address, HTTP_TIMEOUT, Some(token.clone()));
                 client.post(&format!("/feature-level?excuse={}", ids.join(",")))?;
             }
-            if RISE_WAIT < begun.elapsed() {
+            if RISE_WAIT < started.elapsed() {
                 let cure =
                     "Every member that is not excused must be running, upgraded and among the endpoints";
                 return Err(Failure::new(
@@ -80,14 +81,17 @@ impl Survey {
         failed.filter(|_| nodes.is_empty()).map_or(Ok(Survey { nodes }), Err)
     }
 
+    /// Returns the highest feature level that any node has enabled.
     fn level(&self) -> u64 {
         self.nodes.iter().map(|(_, facts)| facts.feature_level).fold(1, u64::max)
     }
+    /// Returns the highest feature level that any member supports.
     fn newest(&self) -> u64 {
         self.supported().into_values().flatten().fold(1, u64::max)
     }
 
-    /// The highest level that all members but the `excused` support, as far as they are reached.
+    /// Returns the highest level that all members except the `excused` support. Unreachable members are
+    /// ignored.
     fn common(&self, excused: &[u8]) -> u64 {
         let others = self.supported().into_iter().filter(|(node, _)| !excused.contains(node));
         others.filter_map(|(_, level)| level).min().unwrap_or(1)

@@ -4,7 +4,9 @@ use quick_xml::escape::escape;
 use std::collections::BTreeMap;
 
 const WIDTH: f64 = 1400.0;
+/// The height of a row, in pixels.
 const ROW: usize = 17;
+/// The width of a character, in pixels.
 const LETTER: f64 = 6.7;
 const DEPTH_MAX: usize = 128;
 /// The frames with which every thread begins, which are left out.

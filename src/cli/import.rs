@@ -124,7 +124,9 @@ pub(crate) fn copy_file(path: &Path, target: &mut Target, output: Output) -> Res
     file::read(path, Pass::Compare(0), target, Progress::new("comparing keys", keys, output)).map(drop)
 }
 
-/// Only a dry run fails for a missing command, because the counts include whatever an operator has typed since the source started.
+/// Reports the commands that the source has run and the cluster lacks, and keeps the problem about geo sets
+/// only if the source has run geo commands. Only a dry run fails for a missing command, because the counts
+/// include whatever an operator has typed since the source started.
 fn report_commands(statistics: Option<Statistics>, is_dry_run: bool, report: &mut Report) {
     let Some(statistics) = statistics else {
         if let Some((sets, names)) = report.problems.remove(GEO_SET) {
@@ -175,7 +177,8 @@ impl ImportArgs {
 }
 
 impl ClusterArgs {
-    /// The configuration with its file, and the admin token. It fails if `--to` or `--user` shows that another cluster may be meant.
+    /// Returns the configuration's path, the configuration and the admin token. Fails if `--to` or `--user`
+    /// cannot connect, or if `--to` may belong to another cluster.
     pub fn administer(&self) -> Result<(&Path, Resolved, Token), Failure> {
         let file = self.config.as_deref().ok_or_else(|| Failure::usage("pass --config FILE"))?;
         let config = crate::settings::read(file)?;
@@ -220,7 +223,7 @@ impl ClusterArgs {
     }
 }
 
-/// The same login at each node.
+/// Returns a copy of `server`, with its login, for each member's client address.
 fn at_members(server: &Server, config: &Resolved) -> Vec<Server> {
     let members = config.cluster.members.iter().chain(&config.cluster.joined);
     members.map(|it| Server { address: it.client.clone(), ..server.clone() }).collect()

@@ -143,9 +143,9 @@ fn superblock(dir: &Path, output: Output) -> Result<(), Failure> {
     let report = inspect::superblock(dir)?;
     output.print(
         || {
-            let begun = if report.established { "has a log" } else { "never started" };
+            let state = if report.established { "has a log" } else { "never started" };
             format!(
-                "{}: cluster {}, node {}, generation {}, {begun}\nfirst copy: {}\nsecond copy: {}",
+                "{}: cluster {}, node {}, generation {}, {state}\nfirst copy: {}\nsecond copy: {}",
                 report.file.display(),
                 report.cluster,
                 report.node,
@@ -182,7 +182,8 @@ fn snapshots(dir: &Path, selection: &Selection, output: Output) -> Result<(), Fa
     for (index, (group, found)) in groups.iter().enumerate() {
         let mut bases = Vec::new();
         for (age, snapshot) in found.iter().enumerate() {
-            // A node reads at most the newest two. What they need of their bases is verified with them.
+            // A node reads at most the newest two snapshots. An older file that is the base of one of these
+            // deltas has been verified with it, as far as it is needed.
             if 2 <= age && bases.contains(&snapshot.path) {
                 continue;
             }
@@ -225,7 +226,7 @@ fn snapshots(dir: &Path, selection: &Selection, output: Output) -> Result<(), Fa
 /// A snapshot that has passed its check.
 struct Intact {
     summary: Summary,
-    /// Its own file, then its bases.
+    /// Its own file, then the earlier snapshot files that it is a delta against.
     parts: Vec<Part>,
     is_compressed: bool,
 }

@@ -1,6 +1,8 @@
-//! `quorate install`: puts a bundle on this host, as a systemd service or into one directory.
+//! `quorate install`: puts a bundle on this host, as a systemd service or into one directory. A *bundle* is a
+//! tar archive with the configuration, keys and data of one node, or with the operator's files.
 //!
-//! It never overwrites keys or data, and can be repeated: the configuration is written last, and a node that has one is left as it is.
+//! It never overwrites keys or data, and can be repeated: the configuration is written last, and a node that
+//! has one is left as it is.
 
 use crate::bundle::{self, CLUSTER, Content, Entry, quoted};
 use crate::exit::{Exit, Failure};
@@ -37,7 +39,8 @@ pub(crate) struct InstallArgs {
     no_start: bool,
 }
 
-/// Holds the large files of a bundle until all of it has arrived.
+/// A temporary directory for the large files of a bundle, until all of it has arrived. Dropping this removes
+/// it.
 struct Spool(PathBuf);
 
 impl Drop for Spool {
@@ -109,6 +112,7 @@ fn in_the_way(path: &Path) -> Failure {
     ))
 }
 
+/// Whether `path` already has exactly this content.
 fn holds(path: &Path, content: &Content) -> bool {
     let hash = |content: &Content| {
         Some(blake3::Hasher::new().update_reader(content.open().ok()?.1).ok()?.finalize())
@@ -152,7 +156,8 @@ fn call(argv: &[&str]) -> Result<(), Failure> {
     ))
 }
 
-/// Returns the operator's next command.
+/// Creates the system user and the systemd unit, checks the configuration, and starts the service if
+/// `starts`. `own` is the running executable. Returns the command that the operator should run next.
 fn set_up_service(name: &str, own: &Path, starts: bool) -> Result<String, Failure> {
     call(&["id", "quorate"]).or_else(|_| {
         call(&[

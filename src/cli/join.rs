@@ -27,12 +27,13 @@ use quorate_runtime::log::{Identity, superblock};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-/// The arguments that count as given when a test calls `create`. A caller must fill in all of [`InitArgs`],
-/// so most fields do not show its intent.
+/// The flags that count as explicitly given when a test calls `create`. A test must fill in all of
+/// [`InitArgs`], so the fields do not show which ones it means.
 #[cfg(test)]
 const GIVEN_BY_PROGRAMS: &[&str] = &["base_port"];
 
-/// Runs the command. `typed` names the arguments that the user gave explicitly.
+/// Runs the command. `of` is the configuration file of an existing node, and `typed` names the arguments that
+/// the user gave explicitly.
 pub(super) fn run(
     region: Option<&str>,
     typed: &[&str],
@@ -170,6 +171,7 @@ fn check_can_change(config: &Resolved, file: &Path) -> Result<(), Failure> {
 struct Newcomer {
     id: MemberId,
     region: Option<String>,
+    /// The configuration of the existing node that `--join` names.
     group: Resolved,
     layers: Layers,
     node: NodeLayout,
@@ -183,15 +185,16 @@ impl Newcomer {
         }
         let nodes = Nodes::find(&self.group, &[]);
         plan::check_free(self.id, &nodes.membership).map_err(Failure::usage)?;
-        // Only the running cluster knows whether a lower id has held the same position.
-        let is_wide = 0 < self.id.generation();
-        if is_wide && !nodes.membership.retired.contains(self.id.position()) {
+        // An id above 63 shares its position with lower ids. Only the running cluster knows whether one of
+        // those has held it.
+        let reuses_position = 0 < self.id.generation();
+        if reuses_position && !nodes.membership.retired.contains(self.id.position()) {
             nodes.check_answered()?;
         }
         let (catalog, charter) = (nodes.signed_catalog(&self.group), self.charter_file());
         let node = self.write(ca_key)?;
         write_charter(&nodes.membership, catalog.as_ref(), &charter)?;
-        if is_wide && !charter.exists() {
+        if reuses_position && !charter.exists() {
             // An empty file says that the members are still the initial ones.
             write_new(&charter, "", 0o644)?;
         }

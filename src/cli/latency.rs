@@ -18,13 +18,14 @@ pub(crate) struct LatencyArgs {
     window: Duration,
 }
 
-/// Durations are in seconds.
+/// The command's result. All durations are in seconds.
 #[derive(Serialize)]
 struct Report {
     /// Nothing was written during the window, so the figures run from each node's start.
     since_start: bool,
     stages: Vec<StageRow>,
     peers: Vec<PeerRow>,
+    /// The members that did not answer.
     silent: Vec<u32>,
     slowest_stage: Option<SlowestStage>,
     slowest_peer: Option<PeerRow>,
@@ -42,7 +43,7 @@ struct StageRow {
     worst_mean: Option<f64>,
 }
 
-/// What a node's acknowledgement of an entry waits for.
+/// The times that make up a follower's acknowledgement of an entry: the network and its disk.
 #[derive(Clone, Copy, Serialize)]
 struct PeerRow {
     node: u32,
@@ -86,13 +87,17 @@ fn largest<T>(all: impl Iterator<Item = T>, size: impl Fn(&T) -> f64) -> Option<
     all.max_by(|a, b| size(a).total_cmp(&size(b)))
 }
 
+/// Returns the median of the round-trip times to `node` that the other nodes report in `GET /suspects`, in
+/// seconds.
 fn round_trip(detection: &Value, node: u32) -> Option<f64> {
     let rows = detection["matrix"].as_array()?.iter().filter_map(|row| row["peers"].as_array());
     let about = rows.flatten().filter(|opinion| opinion["node"] == node);
     median(about.filter_map(|opinion| Some(opinion["rtt_ms"].as_f64()? / 1e3)))
 }
 
-/// `replicate` contains the followers' disks, and `quorum` contains `replicate`. They would always win unless those parts were subtracted.
+/// Returns the stage and node with the highest mean time, excluding contained stages. `replicate` contains
+/// the followers' disk time, and `quorum` contains `replicate`, so they would otherwise always be the
+/// slowest.
 fn slowest_stage(activity: &Activity) -> Option<SlowestStage> {
     let typical_disk = median(activity.0.values().filter_map(disk)).unwrap_or(0.0);
     let own_time = |id: u32, node: &Summary, stage: Stage| {

@@ -348,6 +348,7 @@ struct Newcomer {
     id: MemberId,
     member: Member,
     region: Option<String>,
+    /// The file that the new node reads its starting membership from.
     charter: PathBuf,
     /// Its configuration file.
     file: PathBuf,
@@ -434,6 +435,8 @@ impl<'a> Session<'a> {
         self.submit(request, new).map(|outcome| self.print(&outcome))
     }
 
+    /// Submits a change to the control plane. Once the `new` node is admitted, writes the file that it reads
+    /// its starting membership from.
     fn submit(&self, request: &Request, new: Option<&Newcomer>) -> Result<Outcome, Failure> {
         let needs_charter = !members::has_learners(self.config);
         let written = new.filter(|new| needs_charter && new.charter.exists());
@@ -460,6 +463,7 @@ impl<'a> Session<'a> {
         )
     }
 
+    /// Renews the operator's approvals of the spares, which a change invalidates. Does nothing in a dry run.
     fn renew_spares(&self) {
         if !self.how.dry_run {
             spare::renew(&self.control, &self.key_file);

@@ -44,7 +44,8 @@ pub(super) fn section(view: Option<&Connectivity>) -> String {
     lines.iter().fold(String::new(), |text, line| format!("{text}{line}\n"))
 }
 
-/// Tells each node what the others observe, until it is interrupted. Prints each change.
+/// Runs `ctl monitor`: in each round, collects which peers every node reaches, and posts those observations
+/// to all nodes. Prints each change, until it is interrupted.
 pub(super) fn monitor(
     args: &MonitorArgs,
     addresses: &[String],

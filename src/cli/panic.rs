@@ -1,4 +1,5 @@
-//! The panic hook. It prints one line that names agent, group and slot, and aborts, unless the store recovers from the panic.
+//! The panic hook. It prints one line that names the agent, group and slot, and aborts. The exception is a
+//! *contained* panic: one in search, from which the store recovers.
 
 use quorate_core::base::place::Place;
 use std::any::Any;
@@ -15,7 +16,7 @@ pub fn install() {
     std::panic::set_hook(Box::new(move |info| {
         if quorate_store::is_panic_contained() {
             let count = contained.fetch_add(1, Ordering::Relaxed) + 1;
-            // A client may be able to cause any number of them.
+            // A client may be able to cause any number of them, so only log at powers of two.
             if count.is_power_of_two() {
                 let line = line(Place::here(), info.location(), info.payload());
                 // `eprintln!` would panic, and so abort, if stderr is closed.

@@ -29,7 +29,7 @@ pub(super) struct Findings {
 }
 
 pub(super) fn examine(config: &Resolved) -> Findings {
-    // A start does this too before it looks at the limit.
+    // `start` also raises the memlock limit before it checks it.
     process::raise_locked_memory();
     let mut notes = Vec::new();
     let results = [
@@ -54,6 +54,7 @@ pub(super) fn examine(config: &Resolved) -> Findings {
     Findings { problems: results.into_iter().filter_map(Result::err).collect(), notes }
 }
 
+/// Checks that the node's key file, or its next key, matches the public key that the other nodes expect.
 fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     let Secrets { own, next } = Secrets::read(config).map_err(|error| error.to_string())?;
     let (id, file) = (config.node.id, config.node.key_file.display());
@@ -90,6 +91,7 @@ fn key(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     ))
 }
 
+/// Compares the configuration's addresses with the membership stored in the data directory.
 fn addresses(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     let Some(now) = members::stored::read(&config.node.dir) else { return Ok(()) };
     let others = config.cluster.members.iter().filter(|member| member.id != config.node.id);
@@ -101,6 +103,7 @@ fn addresses(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     members::check_addresses(config, &now)
 }
 
+/// Checks the data directory: its identity, its permissions and, unless the node is running, its log.
 fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
     let (dir, identity) = (&config.node.dir, Identity { cluster: config.cluster.id.0, node: config.node.id });
     quorate_node::startup::safeguards::check_not_rolled_back(dir).map_err(|error| error.to_string())?;
@@ -135,7 +138,8 @@ fn data(config: &Resolved, notes: &mut Vec<String>) -> Result<(), String> {
             _ => Err(LogError::Wiped { directory: log::directory(dir, shard) }),
         };
         let Err(error) = shards.into_iter().try_for_each(check) else { return Ok(()) };
-        // A node in another container is not listed. The lock is tried only now, because holding it would make a start fail.
+        // `/proc/locks` does not list a node in another container, so try the lock itself. That comes last,
+        // because holding it would make a concurrent start fail.
         if !matches!(superblock::lock(dir), Err(SuperblockError::InUse { .. })) {
             return Err(error.to_string());
         }

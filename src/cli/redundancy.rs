@@ -1,11 +1,11 @@
-//! The part of `quorate ctl status` that says what the next failure would do: the tolerance of each class.
+//! The part of `quorate ctl status` that shows how many more failures each class tolerates.
 
 use crate::healing::table;
 use quorate_replica::status::Client;
 use quorate_runtime::http::client::{HTTP_TIMEOUT, in_parallel};
 use serde_json::{Value, json};
 
-/// Empty if no node reports it.
+/// The fault tolerance of the classes. Empty if no node reports it.
 #[derive(Default)]
 pub(super) struct Redundancy {
     /// The rows of `GET /tolerance`.
@@ -22,7 +22,8 @@ impl Redundancy {
             .ok()
         };
         let answers: Vec<Value> = in_parallel(addresses, get).into_iter().flatten().collect();
-        // Each node counts those that it reaches, so the most common answer is that of the largest side.
+        // Each node counts only the members that it reaches, so the most common answer comes from the largest
+        // side of a network split.
         let alike = |wanted: &Value| answers.iter().filter(|answer| *answer == wanted).count();
         let chosen = answers.iter().max_by_key(|it| (alike(it), it["warning"].is_string()));
         let Some(chosen) = chosen else { return Redundancy::default() };

@@ -83,7 +83,8 @@ fn holder(config: &Resolved, now: &Membership) -> Option<MemberId> {
     holders.map(|member| now.id_at(member.id)).min()
 }
 
-/// `None` unless a majority answers.
+/// Queries the nodes, and returns their answers with the current membership. `None` unless a majority
+/// answers.
 fn find_members(config: &Resolved) -> Option<(Nodes, Membership)> {
     let nodes = Some(Nodes::find(config, &[])).filter(|nodes| !nodes.answers.is_empty())?;
     let now = match members::has_learners(config) {
@@ -184,7 +185,8 @@ fn write_identity(config: &Resolved, [old, id]: [MemberId; 2]) -> io::Result<()>
     fs::update(&data.join(config::MEMBER_FILE), text.as_bytes(), 0o644)
 }
 
-/// Nothing is deleted: the files may hold the only copy of queued writes, or of the audit trail.
+/// Moves the data directory's contents into a new subdirectory of `LEFT_OVER`. Nothing is deleted: the files
+/// may hold the only copy of queued writes, or of the audit trail.
 fn move_aside(data: &Path) -> io::Result<()> {
     let mut entries = fs::list(data)?;
     entries.retain(|path| !path.ends_with(LEFT_OVER) && !path.ends_with("lost+found"));
@@ -228,6 +230,7 @@ pub(crate) fn finish(config: &Resolved, file: &Path, output: Output) -> Result<b
         .map_err(|error| io_failure(format!("cannot start a thread: {error}; raise the limit of processes")))
 }
 
+/// Tries once to replace the member `old` with this node. Succeeds at once if that has already happened.
 fn attempt(config: &Resolved, old: MemberId, key_file: &Path) -> Result<(), Failure> {
     let (_, now) = find_members(config)
         .ok_or_else(|| Failure::new(Exit::Error, "no majority of the members answers"))?;
@@ -239,7 +242,7 @@ fn attempt(config: &Resolved, old: MemberId, key_file: &Path) -> Result<(), Fail
     let was_member =
         members::stored::read(&config.node.dir).is_some_and(|it| plan::has_joined(id, &own, &it));
     if !has_joined && !was_member && !now.is_free(id) {
-        // Another node has taken the id first.
+        // Another node has taken the new id first. Without a superblock, the restart chooses another one.
         std::fs::remove_file(superblock::path(&config.node.dir)).map_err(io_failure)?;
         return Err(io_failure(restart::now()));
     }

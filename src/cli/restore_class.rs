@@ -53,7 +53,8 @@ pub(crate) fn run(args: &ClassArgs, output: Output) -> Result<(), Failure> {
 }
 
 impl ClassArgs {
-    /// The backup as a file that has at least this class, and a directory for temporary files.
+    /// Opens the backup, and returns a file that has at least this class, and a directory for temporary
+    /// files.
     fn open(&self, output: Output) -> Result<(Source, TempDir), Failure> {
         let is_wanted = |manifest: &Manifest, group| {
             manifest.groups().any(|(id, class)| id == group && class.name == self.class)

@@ -61,9 +61,10 @@ impl Settings {
     /// settings.
     pub fn logs_json(&self) -> bool {
         let is_json = |text: &str| text.trim().eq_ignore_ascii_case("json");
-        let is_said = |layers: Layers| layers.settings.get("log_lines.format").map(|s| is_json(&s.text));
-        let said = self.layers().ok().and_then(is_said);
-        said.unwrap_or_else(|| self.over.log_format.as_deref().is_some_and(is_json))
+        let configured_as_json =
+            |layers: Layers| layers.settings.get("log_lines.format").map(|s| is_json(&s.text));
+        let configured = self.layers().ok().and_then(configured_as_json);
+        configured.unwrap_or_else(|| self.over.log_format.as_deref().is_some_and(is_json))
     }
 }
 

@@ -117,7 +117,8 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     let source = quorate_node::startup::reload::Source { layers, read: &read };
     let ended =
         startup::run(config.clone(), Some(source), attack_plan, |ready| announce(ready, scheme, output));
-    // A directory that looks new is known to be behind only once the peers have seen it.
+    // A rolled-back data directory may look intact, and be detected only after the node has talked to its
+    // peers. So check again after the run.
     if may_rejoin && rejoin::prepare(&config, file, output)? {
         return Err(Failure::new(
             Exit::Error,

@@ -32,7 +32,7 @@ pub(super) fn ask_all<T: Send>(
         }
     }
     if answers.is_empty() && !errors.is_empty() {
-        // A refusal says more than a node that is down.
+        // Prefer an error that a node sent to a failed connection, because it says more.
         let refusal = errors.iter().position(|error| matches!(error, ClientError::Refused { .. }));
         return Err(errors.swap_remove(refusal.unwrap_or(0)).into());
     }
@@ -62,8 +62,9 @@ fn items<'v>(view: &'v Value, name: &str) -> &'v [Value] {
     view[name].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Takes the nodes and links from the view that most nodes share, and among those from the one that hears the most observers. Only some
-/// nodes see a worker or a client, so those come from all views.
+/// Merges the nodes' answers to `GET /suspects`. The suspected nodes and links come from the answer that most
+/// nodes agree with, and among those from the one with the most observers. Only some nodes see a given worker
+/// or client, so those come from all answers.
 fn merge(views: &[Value]) -> Option<Value> {
     let active: Vec<&Value> = views.iter().filter(|view| view["active"] == true).collect();
     let accused =

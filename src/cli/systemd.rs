@@ -1,4 +1,5 @@
-//! Tells systemd that a node is ready. The crate sd-notify knows no abstract sockets.
+//! Tells systemd that a node is ready. The crate sd-notify is not used, because it does not support abstract
+//! sockets.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};

@@ -101,7 +101,7 @@ impl From<TlsError> for Failure {
     }
 }
 
-/// The name is also part of a file name.
+/// Validates a user name, which also becomes part of a file name.
 fn user_name(text: &str) -> Result<String, String> {
     let is_plain =
         (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/');

@@ -60,7 +60,7 @@ pub(crate) fn section(Sample { overview, .. }: &Sample, only: Option<&str>) -> S
     format!("\nusage:\n{}\nhosts:\n{}{}", columns(&classes), columns(&hosts), backup.unwrap_or_default())
 }
 
-/// The line of `ctl status` and `ctl top`. Empty if no backup has run.
+/// Describes the continuous backup in one line, for `ctl status` and `ctl top`. Empty if no backup has run.
 pub(crate) fn backup_summary(status: &quorate_control::backup::continuous::Status) -> String {
     if let Some(time) = status.stopped.and_then(|stopped| stopped.restorable_ms) {
         return format!(

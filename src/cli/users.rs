@@ -1,4 +1,5 @@
-//! `quorate ctl reset-default-user`.
+//! `quorate ctl reset-default-user`: restores access by giving the user `default` all permissions and a new
+//! random password.
 
 use super::audit::from_any;
 use super::exit::Failure;

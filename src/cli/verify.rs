@@ -59,7 +59,7 @@ impl HistoryFile {
         let (history, _) = read_at_most(&path, None, u64::MAX)?;
         let mut watch = Watch::new(CHECK_WITHIN, CHECK_MEMORY, history.operations.len(), started);
         let report = history::check(&history, None, &mut watch)
-            .map_err(|nonsense| Failure::new(Exit::Error, format!("{}: {nonsense}", path.display())))?;
+            .map_err(|why_invalid| Failure::new(Exit::Error, format!("{}: {why_invalid}", path.display())))?;
         watch.finish();
         let kept = match (&scratch, report.verdict) {
             (None, _) => Some(path.clone()),
@@ -125,14 +125,14 @@ impl HistoryRecorder for HistoryFile {
             Ended::Unknown => Outcome::Unknown,
         };
         let read = || operation.read.map_or(WireValue::Nil, WireValue::Text);
-        let says = verb == Verb::Read && outcome == Outcome::Ok;
+        let has_result = verb == Verb::Read && outcome == Outcome::Ok;
         self.writer.record(&Record {
             client: operation.client,
             key: operation.key.as_bytes(),
             verb,
             args,
             outcome,
-            result: says.then(read),
+            result: has_result.then(read),
             start: operation.start,
             end: operation.end,
         });

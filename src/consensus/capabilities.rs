@@ -67,7 +67,8 @@ impl Capabilities {
     pub const fn changes_keys_by_era(self) -> bool {
         self.is_byzantine() && !self.is_reconfigurable()
     }
-    /// Whether a replica that restarts can tell from its own log which entries are committed, after `ProtocolExt::log_decisions`.
+    /// Whether a replica that restarts can tell from its own log which entries are committed, provided that
+    /// `ProtocolExt::log_decisions` was called before it stopped.
     pub const fn logs_decisions(self) -> bool {
         matches!(self.state_transfer, StateTransfer::Certified) && !self.needs_regions()
     }

@@ -48,7 +48,8 @@ fn step<C: Registered>(core: &mut C, now: Instant, input: Input<Message>, out: &
     }
 }
 
-/// Converts an input to a core's own message type. The error is the sender of another protocol's message.
+/// Converts an input to a core's own message type with `own`. If the input is a message of another protocol,
+/// returns its sender as the error.
 fn own_protocol<M>(
     input: Input<Message>,
     own: impl FnOnce(Message) -> Option<M>,

@@ -111,7 +111,8 @@ capabilities! {
         fn announce_commit(&mut self) {};
         /// Whether this replica should lead. While it should not, it hands leadership over if another can take it, and campaigns late.
         fn set_eligible(&mut self, _is_eligible: bool) {};
-        /// From the next snapshot on, the log keeps no entries up to this position for followers that might fall behind.
+        /// From the next snapshot on, the log no longer retains entries up to this slot for followers that
+        /// might fall behind.
         fn trim_log(&mut self, _through: Slot) {};
         /// Writes the records of decisions that the core has put off. With `StateTransfer::Certified`, a restart then commits all that
         /// is committed now, without any peer.
@@ -172,17 +173,19 @@ capabilities! {
         /// Reports that the replica has been removed. It stops accepting writes, and offers those that it has
         /// to these nodes.
         fn hand_over(&mut self, _recipients: NodeSet) = ();
-        /// Returns the next handover packet for a node to which there is no direct link.
+        /// Returns the next packet of a removed replica's handover for a node to which it has no peer
+        /// connection. The host relays it.
         fn take_relayed(&mut self, _to: NodeId) -> Option<quorate_core::wire::crdt::Packet> = None;
         /// Returns whether this replica or another member answers the node's clients.
         fn service(&self) -> Service = Service::Local;
-        /// Returns what this replica waits for before the current change of replicas may end.
+        /// Returns what this replica waits for before the current *move*, which is a change of the group's
+        /// replicas, may end.
         fn move_obstacle(&self) -> Option<Obstacle> = None;
         /// Returns how far this replica's writes have spread.
         fn replication(&self) -> Replication = Replication::default();
     }
 
-    /// Batches carry their origin's signature.
+    /// Batches carry the signature of their origin, which is the node or client that submitted them.
     trait Signing {
         /// Signs a batch of this node's clients, if the replicas require that.
         fn sign_batch(&self, _batch: &mut Batch) = ();

@@ -40,12 +40,13 @@ pub(super) fn draw(prng: &mut Prng, limit: Duration) -> Duration {
     Duration::from_nanos(prng.below(limit.as_nanos() as u64))
 }
 
-/// The situation that decides how soon a replica first campaigns. The first variant that applies is used.
+/// The situation that decides how soon a replica first campaigns. The first variant that applies is used, and
+/// `Nobody` if no other does.
 #[derive(Clone, Copy)]
 pub(super) enum Preference {
     /// This replica is the preferred leader.
     Own,
-    /// A request waits.
+    /// A client's request waits for a leader.
     Busy,
     /// The core's driver does not report which peers are connected.
     NoLinks,
@@ -57,11 +58,13 @@ pub(super) enum Preference {
 /// The back-off of election timeouts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pacing {
+    /// How often the timeouts are doubled, until `until`.
     doublings: u32,
     /// When `doublings` expires.
     until: Instant,
     /// The election timer was set late only to spread the load.
     pub is_deferred: bool,
+    /// Until this time the peers may be busy with a long entry, so their silence does not count as a failure.
     /// See [`ProtocolExt::excuse_silence`](super::ProtocolExt::excuse_silence).
     pub excused_until: Instant,
 }
@@ -122,6 +125,7 @@ impl Pacing {
 pub(super) struct Renewal {
     /// The members in a later term.
     pub ahead: NodeSet,
+    /// When the leader first saw the later term.
     since: Instant,
 }
 
@@ -176,6 +180,7 @@ impl Placement {
     pub fn claim_at(&self) -> Option<Instant> {
         self.claim_at
     }
+    /// Records that an operator chose the leader of `term`, which then ignores claims.
     pub fn pin(&mut self, term: Term) {
         self.pinned = Some(term);
     }
@@ -187,8 +192,9 @@ impl Placement {
     pub fn restart_wait(&mut self) {
         self.claim_at = None;
     }
-    /// Updates the claim timer. The preferred member calls it at the end of each turn. Returns whether to ask
-    /// the leader for a transfer now.
+    /// Updates the claim timer, and returns whether to ask the leader for a transfer now. The preferred
+    /// member calls it from each `settle`. `leads` says whether it is the leader already, and `could_lead`
+    /// whether it is ready to take over.
     pub fn is_claim_due(&mut self, now: Instant, leads: bool, could_lead: bool, prng: &mut Prng) -> bool {
         if leads {
             self.leads_since.get_or_insert(now);

@@ -18,7 +18,8 @@ pub struct ReadClock {
 }
 
 impl ReadClock {
-    /// The earliest start of an interval that has certainly lasted at most `length` by any other clock.
+    /// Returns the earliest instant since which at most `length` has certainly passed, by any other node's
+    /// clock too.
     pub fn earliest_within(&self, length: Duration) -> Instant {
         let drift = if canary::on(Canary::LeaseIgnoresDrift) { 0 } else { self.drift_percent };
         let own = length.as_nanos() * u128::from(100 - drift) / 100;
@@ -26,7 +27,7 @@ impl ReadClock {
     }
 }
 
-/// How many read-index requests that allowed a lease a leader has served in each way.
+/// Counts how a leader has served the read-index requests that were allowed to use a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LeaseCounts {
     /// Answered at once, under a lease.

@@ -1,16 +1,25 @@
-//! The interface between a consensus core and its driver, which is a production shard, a test, a benchmark or the simulator.
+//! The interface between a consensus core and its driver, which is a production shard, a test, a benchmark or
+//! the simulator.
 //!
-//! A *core* is one replica's state machine for one protocol, and implements [`Protocol`]. It takes [`Input`]s and fills an [`Outbox`], as
-//! etcd's Raft takes `Step` and returns `Ready`. It never blocks, reads a clock, draws entropy, or touches a file or a socket. It returns no
-//! errors: an invalid message from a peer is reported as a [`Fault`], and a broken invariant panics.
+//! A *core* is one replica's state machine for one protocol, and implements [`Protocol`]. It takes [`Input`]s
+//! and fills an [`Outbox`], as etcd's Raft takes `Step` and returns `Ready`. It never blocks, reads a clock,
+//! draws entropy, or touches a file or a socket. It returns no errors: an invalid message from a peer is
+//! reported as a [`Fault`], and a broken invariant panics.
 //!
-//! Each log record that a core writes gets a *ticket*, which is an increasing sequence number. A *slot* is a log index.
+//! Each log record that a core writes gets a *ticket*, which is an increasing sequence number. A *slot* is a
+//! log index, and a *turn* is one pass of the driver's event loop. A batch's *origin* is the front end or
+//! client that submitted it. A *certified* state is one whose digest a quorum has signed; it is transferred
+//! in numbered *ranges*.
 //!
 //! # The driver's duties
-//! 1. In each turn, call [`Protocol::step`] any number of times, then call [`Protocol::settle`] once, and then read [`Protocol::deadline`].
-//! 2. Drain each queue of the [`Outbox`] completely and in order. Only tickets order the items of different queues.
-//! 3. Write the records in the order of their queue. Report progress with [`Input::Durable`], whose ticket is cumulative and increases.
-//! 4. Hold each message back until the ticket that it names is durable. After that it may be lost, duplicated or reordered.
+//! 1. In each turn, call [`Protocol::step`] any number of times, then call [`Protocol::settle`] once, and
+//!    then read [`Protocol::deadline`].
+//! 2. Drain each queue of the [`Outbox`] completely and in order. Only tickets order the items of different
+//!    queues.
+//! 3. Write the records in the order of their queue. Report progress with [`Input::Durable`], whose ticket is
+//!    cumulative and increases.
+//! 4. Hold each message back until the ticket that it names is durable. After that it may be lost, duplicated
+//!    or reordered.
 //! 5. At startup, replay the stored records (see the core's `recover`) before the first `step`.
 
 pub mod attacks;
@@ -182,7 +191,8 @@ pub enum Input<M> {
     Timeout,
 }
 
-/// How long after its last request a group stays awake. A group with steady traffic then never pays for waking.
+/// How long after its last request a group keeps its timers running before it quiesces. A group with steady
+/// traffic then never pays for waking.
 const QUIESCE_AFTER: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The result of an asynchronous disk read.
@@ -283,7 +293,8 @@ pub struct ConsensusStatus {
     pub commit: Slot,
     /// The last slot of this replica's log.
     pub last: Slot,
-    /// How many slots this replica has committed since it started on PBFT's fast path, which needs the votes of all replicas.
+    /// How many slots this replica has committed on PBFT's fast path, which needs the votes of all replicas.
+    /// It counts from the replica's start.
     pub fast: u64,
     /// How many elections this replica has been a candidate in since it started.
     pub elections: u64,

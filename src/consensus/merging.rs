@@ -12,7 +12,8 @@ use quorate_core::base::{NodeId, NodeSet, Slot, Stamp};
 pub struct Hosts {
     /// Increases with every change of the other fields. It is 0 for the initial members.
     pub epoch: u64,
-    /// The position of each replica and the generation of its id, including those that join or leave.
+    /// The position and generation (the number of earlier holders of that position) of each replica,
+    /// including those that join or leave.
     pub replicas: Vec<(NodeId, u32)>,
     /// The members when the last move ended.
     pub current: NodeSet,
@@ -34,7 +35,7 @@ impl Hosts {
     }
 }
 
-/// The log's time waits for clocks that are at most this far behind it.
+/// The log's time may be this far ahead of `TimeBounds::latest` before it counts as wrong.
 const CLOCK_JITTER_MS: u64 = 1000;
 
 /// Bounds on the true time, from the clocks of a majority of the nodes. One wrong clock cannot move the true

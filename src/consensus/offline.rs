@@ -22,8 +22,8 @@ pub fn seed_position(protocol: ProtocolKind, settings: &Settings) -> (Slot, Term
     }
 }
 
-/// Like `seed_position`, for a group that switches to `protocol` with the members of `epoch`. Returns a
-/// number of which the slot must be a multiple, and the term.
+/// Like `seed_position`, for a group that switches to `protocol` with the members of `epoch`. Returns the
+/// number of slots to which the era's first snapshot must be aligned, and its term.
 pub fn era_position(protocol: ProtocolKind, settings: &Settings, epoch: u64) -> (u64, Term) {
     let (slot, term) = seed_position(protocol, settings);
     (slot.0, if protocol == ProtocolKind::HoneyBadger { Term(honeybadger::first_epoch(epoch)) } else { term })
@@ -77,15 +77,16 @@ pub fn empty_log(group: GroupId) -> Record {
 pub struct LogTail {
     compacted: Slot,
     is_witness: bool,
-    /// The commit index, in a log that records one and decides each slot by itself.
+    /// The commit index that a Paxos log has recorded. `None` for other protocols.
     recorded: Option<Slot>,
     slots: SortedMap<Slot, Candidates>,
 }
 
+/// The values that the log holds for one slot. PBFT can have several, and tells them apart by their digests.
 #[derive(Default)]
 struct Candidates {
     values: Vec<(Digest, Entry)>,
-    /// The committed value, or else the one that was accepted last.
+    /// The digest of the committed value, or else of the one that was accepted last.
     chosen: Digest,
     /// The ballot or the view in which that value was accepted.
     round: u64,
@@ -165,6 +166,7 @@ impl LogTail {
         self.is_witness
     }
 
+    /// Adds a value to its slot, and makes it the slot's chosen value unless another is committed.
     fn accept(&mut self, entry: Entry, digest: Digest, is_committed: bool) {
         self.choose(Vote { slot: entry.slot, digest }, is_committed);
         self.slots.entry(entry.slot).or_default().values.push((digest, entry));
@@ -229,7 +231,9 @@ impl LogTail {
         }
         let entry_at = |slot| self.slots.get(&slot).and_then(|found| found.entry(protocol, slot));
         let mut found = Continuation::default();
-        // HoneyBadger logs only decided entries, and the store gets a reconfiguration request with another term than the logged one.
+        // A conflict with the snapshot shows as a different term at its slot, but that test does not apply to
+        // Paxos or HoneyBadger. HoneyBadger logs only decided entries, and gives the store a reconfiguration
+        // request with another term than the logged one.
         let cannot_conflict = self.recorded.is_some() || protocol == ProtocolKind::HoneyBadger;
         // A crash can occur between the installation of a snapshot and the record that discards a conflicting
         // log.
@@ -246,7 +250,8 @@ impl LogTail {
 }
 
 impl Candidates {
-    /// The chosen entry as a store would get it.
+    /// Returns the chosen entry as a store would get it. In PBFT, a null request and an ordered read become
+    /// empty entries.
     fn entry(&self, protocol: ProtocolKind, slot: Slot) -> Option<Entry> {
         let value =
             self.values.iter().find(|(digest, _)| *digest == self.chosen).map(|(_, entry)| entry.clone());

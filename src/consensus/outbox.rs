@@ -1,7 +1,8 @@
 //! [`Outbox`]: the output of a protocol core, with one queue per destination. It is plain data and not a trait, so the driver drains it queue by queue, and tests compare it with `assert_eq!`.
 //!
 //! Each log record gets a *ticket*, an increasing sequence number by which the log reports durability. A
-//! *slot* is a log index, and the *store* applies committed entries.
+//! *slot* is a log index, and the *store* applies committed entries. A *certified* state is one whose digest
+//! a quorum has signed; it is transferred in numbered *ranges*.
 
 use super::bft::FaultProof;
 use quorate_core::base::{Body, GroupId, Instant, JobId, NodeId, Slot, Stamp, Term, Ticket, View};
@@ -148,9 +149,11 @@ pub enum FaultKind {
         /// The offset that was expected.
         expected: u64,
     },
-    /// A step or a proposal that cannot be decoded, or that names the wrong member.
+    /// A message, such as a HoneyBadgerBFT step or proposal, that cannot be decoded or that names the wrong
+    /// member.
     Malformed,
-    /// A shard that is too long, or whose Merkle proof does not match its position.
+    /// An erasure-coded shard of a proposal that is too long, or whose Merkle proof does not match its
+    /// position.
     InvalidShard,
     /// The shards of a proposal are not the encoding of any value.
     InvalidEncoding,
@@ -288,7 +291,8 @@ pub enum RefusalKind {
     Void,
 }
 
-/// The output queues. Each shard has one outbox, which it reuses for all its groups and turns.
+/// The output queues. Each shard has one outbox, which it reuses for all its groups and for every pass of its
+/// event loop.
 #[derive(Clone, Default)]
 pub struct Outbox {
     group: GroupId,

@@ -16,11 +16,12 @@ pub struct Startup<'a> {
     pub group: GroupId,
     /// This replica.
     pub me: NodeId,
-    /// The generation of this replica's id in the group; 0 for an initial member.
+    /// The generation of this replica's id, which counts the earlier members with the same position; 0 for an
+    /// initial member.
     pub generation: u32,
     /// The group's initial members.
     pub members: NodeSet,
-    /// This node's incarnation.
+    /// This node's incarnation, which identifies the current run of its process.
     pub boot: u64,
     /// The current time.
     pub now: Instant,
@@ -28,7 +29,7 @@ pub struct Startup<'a> {
     pub snapshot: SnapshotId,
     /// The membership state in that snapshot.
     pub snapshot_members: Members,
-    /// The last applied sequence number of each origin in that snapshot.
+    /// The last applied sequence number of each origin (submitter of batches) in that snapshot.
     pub snapshot_sessions: Vec<(Origin, u64)>,
     /// The known epoch certificates, oldest first and never empty. The replica starts in the epoch of the last one.
     pub certificates: Vec<EpochCertificate>,

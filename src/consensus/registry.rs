@@ -67,10 +67,10 @@ impl Settings {
     /// Adjusts the settings for a class (a key prefix with its protocol and members) that was created at this
     /// feature level.
     ///
-    /// A class's members must agree on the slots of checkpoints and snapshots, so only a class that has never
-    /// had a member of an older release gets the newer sizes. With those, the log grows with the memory quota
-    /// only up to a limit, and PBFT takes half as many checkpoints, so that the value of a busy key is hashed
-    /// less often.
+    /// A class's members must agree on the slots of checkpoints and snapshots, so the sizes that determine
+    /// them are fixed at its creation. From feature level 5 on, the log grows with the memory quota only up
+    /// to a limit, and PBFT takes half as many checkpoints, so that the value of a busy key is hashed less
+    /// often.
     #[must_use]
     pub fn of_class(mut self, protocol: ProtocolKind, level: u64) -> Settings {
         let usual = match protocol {
@@ -232,7 +232,7 @@ pub(super) mod tests {
     use quorate_core::wire::members::{Member, Membership};
 
     impl<'a> Startup<'a> {
-        /// The first start of an initial member of group 1.
+        /// Returns the `Startup` for the first start of an initial member of group 1.
         pub(crate) fn first(
             me: NodeId,
             initial: Membership,

@@ -64,7 +64,7 @@ impl Call {
         matches!(protocol, ProtocolKind::Raft | ProtocolKind::Paxos | ProtocolKind::MultiPaxos)
     }
 
-    /// Converts a replica's term to the term that calls use. Under Paxos, that is the round in
+    /// Converts a replica's term to the term that calls use. Under Multi-Paxos, that is the round in
     /// [`Ballot::term`].
     pub fn term_of(protocol: ProtocolKind, term: u64) -> u64 {
         if protocol == ProtocolKind::MultiPaxos { term / 64 } else { term }

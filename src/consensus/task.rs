@@ -25,6 +25,7 @@ impl Task {
 /// A core's queue of work. Results come in the order in which the work was queued. The core limits how much it queues.
 #[derive(Default)]
 pub struct Tasks {
+    /// Whether the host runs the work. Otherwise `pop_done` runs it.
     is_offloaded: bool,
     waiting: VecDeque<Task>,
     /// The number of tasks that the host has taken and not returned.

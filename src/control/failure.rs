@@ -34,7 +34,7 @@ pub enum Kind {
 pub struct Failure {
     /// The kind of cause.
     pub kind: Kind,
-    /// The cause and the cure.
+    /// What has gone wrong, and how to fix it.
     pub message: String,
 }
 

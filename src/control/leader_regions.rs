@@ -38,7 +38,8 @@ fn attempt_at(ticks: u32) -> Option<u32> {
     is_due.then(|| ticks.min(TICKS_BETWEEN_MAX).ilog2() + ticks.saturating_sub(1) / TICKS_BETWEEN_MAX)
 }
 
-/// The groups that this node leads from outside their leader region, each with the linked members there.
+/// The groups that this node leads from outside their leader region. Each comes with the voters in that
+/// region that have data and are connected to this node.
 fn misplaced(context: &Context) -> Vec<(GroupId, NodeSet)> {
     let Some(access) = context.probe.groups() else { return Vec::new() };
     let (groups, config) = (access.directory.latest(), access.directory.config());

@@ -23,11 +23,14 @@ pub struct Server {
     pub password: Option<Vec<u8>>,
     pub database: Option<u64>,
     pub tls: Option<Connector>,
+    /// Whether this is the server that an import copies from, and not the cluster. It selects the advice in
+    /// an error message.
     pub is_source: bool,
 }
 
 impl Server {
-    /// Also returns whether the URL asks for TLS. No error shows the password.
+    /// Parses a Redis URL that was given as the option `flag`. Also returns whether the URL asks for TLS. No
+    /// error shows the password.
     pub fn parse(flag: &str, url: &str) -> Result<(Server, bool), Failure> {
         let refuse = |why: String| Failure {
             kind: members::Kind::Usage,
@@ -203,17 +206,19 @@ impl Connection {
         stream.write_all(bytes).and_then(|()| stream.flush())
     }
 
+    /// Sends a command and returns its reply, which may be an error reply.
     pub fn ask(&mut self, argv: &[&[u8]]) -> io::Result<Reply> {
         let mut bytes = Vec::new();
         encode(&mut bytes, argv);
         self.send(&bytes).and_then(|()| self.reply())
     }
 
+    /// Like `ask`, but an error reply becomes an `Err`.
     pub fn call(&mut self, argv: &[&[u8]]) -> io::Result<Reply> {
         self.ask(argv)?.ok()
     }
 
-    /// Waits for the reply, so that no command can reach another database.
+    /// Switches to `database`. Waits for the reply, so that no command can reach another database.
     pub fn select(&mut self, database: u64) -> io::Result<()> {
         if database != self.database {
             self.call(&[b"SELECT", database.to_string().as_bytes()])?;
@@ -235,7 +240,7 @@ impl Connection {
         self.input.get_ref().received - self.input.buffer().len() as u64
     }
 
-    /// Skips the empty lines that Redis sends to a waiting replica.
+    /// Reads a line, skipping the empty lines that Redis sends to a waiting replica.
     pub fn line(&mut self) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
         while self.input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? == 1 {

@@ -19,13 +19,13 @@ pub const MIB: usize = 1024 * KIB;
 /// (`base::NodeSet`).
 pub const NODES_MAX: usize = 63;
 
-/// Returns whether `node` is the id of a client and not of a member. See `catalog::clients` for the ids from
-/// 192 up.
+/// Returns whether `node` is the id of a client and not of a member. Client ids are 64 to 127 and 192 to 254;
+/// `catalog::clients` assigns them.
 pub fn is_client(node: NodeId) -> bool {
     (NODES_MAX + 1..=NODES_MAX + CLIENTS_MAX).contains(&usize::from(node.0 % 128)) && node.0 != u8::MAX
 }
-/// Returns whether `id` is a native client in a group other than group 1. In those groups, the lower client
-/// ids stand for nodes.
+/// Returns whether `id` is a native client in a group other than group 1. In those groups, the client ids 64
+/// to 126 stand for nodes that submit batches as clients.
 pub fn is_native(id: NodeId) -> bool {
     2 * NODES_MAX < usize::from(id.0) && is_client(id)
 }
@@ -55,7 +55,7 @@ pub(crate) const HEADER_BYTES_MAX: usize = 128;
 pub(crate) const ENTRY_BYTES_MAX: usize = 144;
 /// Bytes of one snapshot chunk.
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = 256 * KIB;
-/// Snapshot ranges that one message may request.
+/// The snapshot ranges (parts of a state that are verified one by one) that one message may request.
 pub const RANGES_MAX: usize = 1024;
 /// The initial window of a snapshot transfer in Raft and Paxos: the bytes that are sent without an
 /// acknowledgement, until the sender has learned that the link can carry more.
@@ -102,16 +102,17 @@ pub(crate) const RECORD_BYTES_MAX: usize =
     + BATCH_BYTES_MAX
     // padding at both ends of the write that holds it
     + 2 * BLOCK_BYTES;
-/// Smallest segment: a record never spans two.
+/// The smallest segment (one file of the log), in bytes. A record never spans two segments.
 pub const SEGMENT_BYTES_MIN: usize = 4 * MIB;
-/// Largest segment: a position in it is 32 bits.
+/// The largest segment, in bytes. An offset in a segment must fit 32 bits.
 pub const SEGMENT_BYTES_MAX: usize = 1024 * MIB;
 
 // ---- clients ------------------------------------------------------------------------------------------------
 
 /// Connections of clients to a node, whatever `client.connections_max` says.
 pub const CONNECTIONS_MAX: usize = 65_536;
-/// Longest value that APPEND and SETRANGE may make below feature level 3, in bytes. No longer one is stored in one piece.
+/// The longest value that APPEND and SETRANGE may make below feature level 3, in bytes. Longer values are
+/// stored in chunks.
 pub const VALUE_BYTES_MAX: usize = 2 * MIB;
 /// Longest value, in bytes, whatever `client.bulk_bytes_max` says.
 pub const LARGE_VALUE_BYTES_MAX: usize = 256 * MIB;
@@ -127,7 +128,8 @@ pub const REPLIES_MADE_MAX: usize = 2 * REPLY_BYTES_MAX;
 /// Bytes of the replies to one batch. Front ends stay within `REPLIES_MADE_MAX` as far as they can predict
 /// the length of replies. A value that grows in the meantime can make the replies longer, up to this limit.
 pub const BATCH_REPLIES_MAX: usize = REPLIES_MADE_MAX + REPLY_BYTES_MAX;
-/// Bytes of replies in one message between nodes. Below feature level 4, a non-member gets no more for a batch.
+/// Bytes of replies in one message between nodes. Below feature level 4, this also bounds the replies to a
+/// batch that a node has forwarded to a group of which it is not a member.
 pub const FORWARDED_REPLIES_MAX: usize = FRAME_BYTES_MAX - 16 * KIB;
 /// Largest frame to a native client: the replies to one batch are one message.
 pub(crate) const REPLY_FRAME_BYTES_MAX: usize = BATCH_REPLIES_MAX + FRAME_BYTES_MAX;
@@ -136,7 +138,8 @@ pub const ARGUMENTS_MAX: usize = 65_535;
 
 // ---- registered memory --------------------------------------------------------------------------------------
 
-/// Registered (locked) memory of a node on one core: 20 nodes must fit the 8 MiB that an unprivileged user may lock.
+/// The memory that a node on one core registers with io_uring, which locks it in RAM. Twenty nodes must fit
+/// the 8 MiB that an unprivileged user may lock.
 pub(crate) const REGISTERED_BYTES_MAX: usize = 384 * KIB;
 
 // Relations between the limits that other code relies on.

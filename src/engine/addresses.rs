@@ -41,6 +41,7 @@ pub(super) fn is_name(text: &str) -> bool {
         && text.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c))
 }
 
+/// Returns the loopback address of a name in this process, and assigns a free port on the first call.
 fn in_process(name: &str) -> io::Result<String> {
     // Use a loopback address that is unique to this process, so that no outgoing connection takes the port
     // before the node listens on it.

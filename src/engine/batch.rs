@@ -7,7 +7,9 @@
 //! format u8 = 3 · upload id · first chunk u32 · bytes          a part of a body that does not fit an entry
 //! format u8 = 4 · upload id · length u32                       joins the parts and applies that body
 //! ```
-//! The formats from 2 on need feature level 4.
+//!
+//! A *model* is a vector of machine-learning parameters, to which workers push updates. With *is bound*, each
+//! node may push for only one worker. The formats from 2 on need feature level 4.
 
 use super::Error;
 use quorate_core::limits::{BATCH_BYTES_MAX, BULK_BYTES_MAX, STAGED_COMMAND_BYTES_MAX};
@@ -74,6 +76,7 @@ impl Writer {
             .collect()
     }
 
+    /// Whether this is an ordinary batch (format 1), to which commands can be appended.
     pub fn takes_commands(&self) -> bool {
         self.bytes[0] == FORMAT
     }
@@ -106,7 +109,8 @@ impl Writer {
     }
 }
 
-/// A body in one of the formats from 2 on.
+/// A decoded body of format 2, 3 or 4: a command on a model, a part of a large body, or the join of such
+/// parts.
 pub(super) enum Special<'a> {
     OnModel { frame: &'a [u8], is_bound: bool },
     Part { upload: &'a UploadId, first: u32, bytes: &'a [u8] },

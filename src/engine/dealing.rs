@@ -1,6 +1,8 @@
 //! The threshold keys with which an engine's cluster begins, for a protocol that needs them.
 //!
-//! [`generate_keys`](super::generate_keys) is the dealer. It does not know `max_byzantine_nodes`, so it deals once for each possible value.
+//! A *dealing* is one set of such keys, with a share for each member. [`generate_keys`](super::generate_keys)
+//! is the trusted dealer that creates it. It does not know `max_byzantine_nodes`, so it makes one dealing for
+//! each possible value.
 
 use super::keys::{Keys, file};
 use super::{ConsensusConfig, Error};

@@ -101,6 +101,7 @@ impl DataDirectory {
 /// Releases a file's lock when dropped. Closing the file is not enough, because a child that the program has forked shares the lock.
 pub(super) struct FileLock {
     file: File,
+    /// The id of the process that took the lock. A forked child must not release it.
     owner: u32,
 }
 

@@ -23,15 +23,18 @@ use std::sync::Arc;
 
 /// The inputs of an [`Embedding`].
 pub(super) struct Parts {
+    /// The caller's state machine.
     pub guest: Box<dyn Guest>,
     pub journal: Journal,
     pub queue: Arc<Queue>,
-    /// The calls of a trusted transport. With them, the node has no links.
+    /// The calls of `request_vote` and `append_entries`, if the caller carries the messages itself
+    /// (`trusted_transport`). The node then has no peer links.
     pub requests: Option<Receiver<Request>>,
     pub addresses_to_dial: Addresses,
 }
 
-/// Takes the client rings from `begun` and the store from `booted`.
+/// Builds the embedding. It takes over the client port's rings from `begun` (the shard before recovery), and
+/// the recovered store from `booted`.
 pub(super) fn embed(
     Parts { guest, journal, queue, requests, addresses_to_dial }: Parts,
     directory: &Directory,

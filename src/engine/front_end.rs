@@ -20,8 +20,11 @@ const PARTS_IN_FLIGHT_MAX: usize = 6;
 
 pub(super) struct FrontEnd {
     queue: Arc<Queue>,
+    /// The rings to the replica and from the store.
     ends: ClientEnds,
+    /// The counters of a graceful shutdown.
     ending: Ending,
+    /// How long a batch collects commands, and how many batches may be in flight.
     lingering: Lingering,
     /// By sequence number.
     writes: SortedMap<u64, InFlight>,
@@ -35,7 +38,9 @@ pub(super) struct FrontEnd {
 
 struct InFlight {
     outcome: Arc<Outcome>,
+    /// The number of commands. Zero for a part of a large command, except its last entry.
     count: u64,
+    /// When the batch was submitted.
     left: Instant,
 }
 
@@ -73,7 +78,8 @@ impl FrontEnd {
             }
             Answer::Read { id, replies, ends } => self.end_read(id, Ok(Replies { bytes: replies, ends })),
             Answer::ReadFailed { id, why } => self.end_read(id, Err(error::of_failure(why))),
-            // An engine has one group, and its caller trusts its own replica.
+            // The other answers concern several groups or the comparison of replies. An engine has one group,
+            // and its caller trusts its own replica.
             _ => {}
         }
     }
@@ -122,7 +128,9 @@ impl FrontEnd {
         }));
     }
 
-    /// Whether the oldest write batch should be submitted now.
+    /// Whether the oldest write batch should be submitted now. If the limits allow another batch, it is due
+    /// when nothing is in flight, or when a later batch waits behind it. Otherwise it collects commands for
+    /// `linger`, or up to `linger_few` if it has fewer than `few`.
     fn is_write_due(&mut self, now: Instant) -> bool {
         let (waiting, in_flight) = (self.queue.waiting(Kind::Write), self.writes.len());
         let parts = || self.writes.values().filter(|batch| batch.count == 0).count();
@@ -145,6 +153,8 @@ impl FrontEnd {
         linger_few <= now.since(*since) || few <= self.queue.gathered(Kind::Write)
     }
 
+    /// Submits the oldest queued batch of `kind`, or drops it if it has failed already. Returns false if
+    /// there was none.
     fn submit(&mut self, now: Instant, kind: Kind) -> bool {
         let Some(Gathered { commands, outcome }) = self.queue.pop(kind) else { return false };
         if outcome.is_complete() {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// A queued request, or why it was refused.
+/// The handle of a queued request's result, or the reason why the request was refused.
 pub(super) type Submitted = Result<Ticket, Error>;
 
 fn poll_with<T>(

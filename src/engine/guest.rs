@@ -10,7 +10,8 @@ use quorate_core::wire::hop::SnapshotId;
 /// Makes a guest in its initial state.
 pub(super) type MakeGuest = Box<dyn Fn() -> Box<dyn Guest> + Send + Sync>;
 
-/// The methods are those of [`StateMachine`], for one command at a time. The defaults suit a guest whose state is all in the records.
+/// The methods are those of [`StateMachine`], for one command at a time. The defaults suit a guest that keeps
+/// all its state in [`Records`], the key-value tables that the engine snapshots for it.
 pub(super) trait Guest: Send {
     /// Appends the reply to `replies.bytes`.
     fn apply(

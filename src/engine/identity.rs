@@ -24,11 +24,14 @@ pub(super) struct Identity {
     cluster: String,
     #[serde(rename = "protocol")]
     protocol_name: String,
+    /// The number of Byzantine nodes that the cluster tolerates.
     faulty: usize,
+    /// The feature level with which the cluster began.
     level: u64,
+    /// The operator's public key, in a Byzantine-tolerant cluster.
     operator: Option<String>,
     initial_members: Vec<InitialMember>,
-    /// Their threshold keys, if the protocol needs them.
+    /// The initial members' threshold keys, if the protocol needs them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     dealing: Option<String>,
 }
@@ -53,8 +56,8 @@ impl Identity {
             })
         };
         let digest = Digest::of(format!("quorate engine cluster {}", members.join(" ")).as_bytes());
-        // A joining node has no dealing for its list of members. It uses this identity only to probe its
-        // peers, and `check_dealt` prevents any other use.
+        // A joining node has no file of threshold keys for its list of members, so it derives insecure ones.
+        // It uses this identity only to probe its peers, and `check_dealt` prevents any other use.
         let dealing = dealing::read(config, members).or_else(|_| dealing::derived(config, members))?;
         Ok(Identity {
             format: FORMAT,
@@ -70,7 +73,8 @@ impl Identity {
         })
     }
 
-    /// Fails unless a cluster can begin with the threshold keys of this initial identity.
+    /// Fails unless this identity holds the threshold keys that `key_dir` has for these members. Call it
+    /// before founding a cluster.
     pub fn check_dealt(&self, config: &ConsensusConfig, members: &[String]) -> Result<(), Error> {
         if dealing::read(config, members)?.map(|dealing| dealing.to_string()) == self.dealing {
             return Ok(());
@@ -78,7 +82,7 @@ impl Identity {
         Err(Error::Config("the files in key_dir changed while the node started; start it again".into()))
     }
 
-    /// A later member of the same cluster.
+    /// The identity of a node that is added to the same cluster.
     pub fn of_added(&self, node_id: &str, id: MemberId) -> Identity {
         Identity { node_id: node_id.into(), number: id.get(), ..self.clone() }
     }
@@ -154,7 +158,8 @@ impl Identity {
         for (member, id) in self.initial_members.iter().zip(1..=u8::MAX) {
             let key = PublicKey::parse(&member.key).map_err(|error| error.to_string())?;
             let signing_key = VerifyingKey::parse(&member.signing_key).map_err(|error| error.to_string())?;
-            // A member must have addresses of its own, although an engine opens no client port, and its node id may be a name.
+            // The checks require distinct addresses for each member, so use placeholders. An engine opens no
+            // client port, and its node id may be a name.
             let _ = writeln!(
                 text,
                 "[[cluster.members]]\nid = {id}\npeer = \"/peer/{id}\"\nclient = \"/none/{id}\""

@@ -1,10 +1,11 @@
 //! [`Journal`]: the engine's view of the log, from which `log`, `voted_for` and the indexes are read.
 //!
-//! The protocol orders batches, each in one *slot*. A caller sees *indexes*: each command of a batch that takes effect has its own, and
-//! any other entry takes one. The state machine counts them, so they are equal on all replicas.
+//! The protocol orders batches, each in one *slot*. A caller sees *indexes*: each command of a batch that
+//! takes effect gets one index, and so does every entry without such commands. The state machine counts them,
+//! so they are equal on all replicas.
 //!
-//! The replica reports entries when it appends or commits them, and the state machine when it applies them. Both lock once per batch.
-//! Bodies are shared with the node, not copied.
+//! The replica reports entries when it appends or commits them, and the state machine when it applies them.
+//! Both lock once per batch. Bodies are shared with the node, not copied.
 
 use super::status::seconds;
 use super::{LogEntry, batch};
@@ -20,7 +21,7 @@ const APPLIED_BYTES_MAX: usize = 64 << 20;
 /// The approximate memory that a retained batch needs in addition to its body.
 const BATCH_OVERHEAD: usize = 128;
 /// The most snapshots in progress whose position is remembered until they are durable.
-const BEGUN_MAX: usize = 8;
+const SNAPSHOTS_BEGUN_MAX: usize = 8;
 
 /// A point in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -59,7 +60,8 @@ pub(super) struct State {
     retained_bytes: usize,
     /// Invariant: slots rise, from above `applied.slot`.
     unapplied: VecDeque<Batch>,
-    begun: VecDeque<Position>,
+    /// The positions of the snapshots that were begun most recently, oldest first.
+    snapshots_begun: VecDeque<Position>,
 }
 
 impl Journal {
@@ -131,8 +133,8 @@ impl State {
         }
     }
 
-    /// Records that the `count` commands of the batch at `position` have taken effect. Returns the batch's
-    /// term.
+    /// Records that the `count` commands of the batch at `position` have taken effect. `joined` is the
+    /// reassembled body, if the batch came in parts. Returns the batch's term.
     pub fn apply(&mut self, position: Position, count: u64, joined: Option<&Bytes>) -> Term {
         let found = self.unapplied.binary_search_by_key(&position.slot, |batch| batch.slot);
         let batch = found.ok().map(|at| self.unapplied[at].clone());
@@ -163,16 +165,19 @@ impl State {
 
     /// Records that the state machine begins a snapshot.
     pub fn begin_snapshot(&mut self, position: Position) {
-        if self.begun.len() == BEGUN_MAX {
-            self.begun.pop_front();
+        if self.snapshots_begun.len() == SNAPSHOTS_BEGUN_MAX {
+            self.snapshots_begun.pop_front();
         }
-        self.begun.push_back(position);
+        self.snapshots_begun.push_back(position);
     }
 
     /// Drops the batches that the durable snapshot of `slot` covers.
     pub fn compact(&mut self, slot: Slot) {
-        let begun = self.begun.iter().find(|begun| begun.slot == slot && self.snapshot.slot < slot);
-        let Some(position) = begun.copied() else { return };
+        let snapshots_begun = self
+            .snapshots_begun
+            .iter()
+            .find(|snapshots_begun| snapshots_begun.slot == slot && self.snapshot.slot < slot);
+        let Some(position) = snapshots_begun.copied() else { return };
         (self.snapshot, self.snapshots) = (position, self.snapshots + 1);
         while self.retained.front().is_some_and(|(batch, ..)| batch.slot <= slot) {
             self.drop_oldest();

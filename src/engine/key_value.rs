@@ -50,6 +50,7 @@ enum Query {
 /// Values are stored in one canonical encoding, so equal values have equal bytes.
 #[derive(Default)]
 pub(super) struct KeyValue {
+    /// A reused buffer for encoding a value.
     value: Vec<u8>,
 }
 
@@ -61,6 +62,8 @@ impl KeyValue {
         (!value.is_null()).then_some(&self.value)
     }
 
+    /// Runs a command, and returns its reply, or `None` for null. `is_awaited` is set if a caller on this
+    /// node waits for the reply, and `level` is the feature level.
     fn execute<'r>(
         &mut self,
         records: &'r mut Records,
@@ -89,7 +92,8 @@ impl KeyValue {
         }
         let value = if matches!(op, Operation::Set | Operation::Cas) { self.encode(&value) } else { None };
         match op {
-            // A number such as 1e15 grows when it is encoded.
+            // The command's size limit does not bound the value, because a number such as 1e15 grows when it
+            // is encoded.
             _ if level < level::METERING && value.is_some_and(|value| VALUE_BYTES_MAX < value.len()) => {
                 Some(br#"{"error":"the encoded value is above 2 MiB; split it"}"#)
             }
@@ -103,7 +107,7 @@ impl KeyValue {
     }
 }
 
-/// Returns the previous value if a caller waits for it.
+/// Sets or deletes a key. Returns the previous value if a caller waits for it.
 fn write<'r>(
     records: &'r mut Records,
     key: &[u8],

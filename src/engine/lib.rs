@@ -182,6 +182,8 @@ impl ConsensusEngine {
         Versions { engine: self.clone(), key: key.into() }
     }
 
+    /// Queues a request. A write on a follower is refused, unless proposals are forwarded or the protocol has
+    /// no leader.
     fn submit(&self, kind: Kind, client_id: &str, command: &[u8]) -> Result<Ticket, Error> {
         let current = self.0.run.read().unwrap_or_else(PoisonError::into_inner);
         let (access, config) = (current.as_ref().ok_or(Error::NotRunning)?.running()?, &self.0.config);

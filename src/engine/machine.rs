@@ -1,7 +1,7 @@
-//! [`Embedded`]: the state machine of an engine's node. It passes each command of a batch to its [`Guest`], which is the caller's state machine, and counts the indexes.
+//! [`Embedded`]: the state machine of an engine's node. It passes each command of a batch to its [`Guest`], which is the caller's state machine, and gives each command the next index.
 //!
-//! Snapshots and digests are made from its [`Records`]. Before either begins, a *capture* copies the guest's
-//! snapshot into the records, in steps:
+//! Snapshots and digests are made from its [`Records`], which are tables in the node's ordinary key-value
+//! store. Before either begins, a *capture* copies the guest's snapshot into the records, in steps:
 //!
 //! ```text
 //! "h"              index u64 · number of chunks u64      (little endian)
@@ -47,10 +47,12 @@ pub(crate) struct Embedded {
 #[derive(Default)]
 struct Capture {
     position: Position,
+    /// The number of chunks written so far.
     written: u64,
-    /// Invariant: shorter than a chunk.
+    /// The bytes that are not written yet. Invariant: shorter than a chunk.
     rest: Vec<u8>,
     snapshot: Option<(SnapshotId, Sessions)>,
+    /// If a digest waits: the digest of the sessions, which is its input.
     digest: Option<Digest>,
 }
 
@@ -229,6 +231,8 @@ impl Embedded {
             Trailer { term: term.0, first_index, timestamp: context.now }.encode(&mut replies.bytes);
         }
     }
+    /// Applies an entry that is not an ordinary batch: a part of a large command, the join of such parts, or
+    /// a command on a model. An error is the text of the reply.
     fn apply_special(
         &mut self,
         special: Special<'_>,

@@ -52,6 +52,9 @@ impl<'a> Change<'a> {
         change.check_leader().map(|()| change)
     }
 
+    /// Adds the node: makes it a member, sends it the invitation with which it starts, and promotes it if it
+    /// is a learner. Steps that an earlier call has completed are skipped. Returns false if it was a voter
+    /// already.
     pub fn add(&self) -> Result<bool, Error> {
         let current = self.current_membership();
         let listed = self.position_in(&current.membership);
@@ -61,7 +64,8 @@ impl<'a> Change<'a> {
                 self.admit()?;
                 self.invite(self.await_candidate()?)?;
             }
-            // An earlier call may have ended before the invitation. A node that has voted must not start again without its data.
+            // Invite a listed node again, because an earlier call may have ended before the invitation. But
+            // skip a node that is known to have been a voter, which must not start again without its data.
             Some(node)
                 if !is_voter
                     || !(self.has_learners
@@ -77,6 +81,7 @@ impl<'a> Change<'a> {
         Ok(!is_voter)
     }
 
+    /// Returns false if the node is not a member.
     pub fn remove(&self) -> Result<bool, Error> {
         self.change(|now| Ok(self.position_in(now).map(|node| Request::Remove(now.id_at(node)))))
     }
@@ -86,7 +91,7 @@ impl<'a> Change<'a> {
         let keys = Keys(&self.run.config);
         keys.check_address(self.node_id)?;
         let (key, signing_key) = keys.public(self.node_id)?;
-        // A member that does not run would only weaken the quorum.
+        // Wait until the node listens. Adding a member that does not run would only weaken the quorum.
         drop(self.await_candidate()?);
         let admit = |now: &Membership| {
             let full = || {
@@ -162,6 +167,7 @@ impl<'a> Change<'a> {
         self.check_leader().err().unwrap_or_else(|| Error::Membership(self.with_names(&failure.message)))
     }
 
+    /// Connects to the node that waits to be added, and retries for the request timeout.
     fn await_candidate(&self) -> Result<Candidate, Error> {
         let connect = || self.run.running().and_then(|_| self.connect());
         let timeout = self.run.config.request_timeout();
@@ -173,7 +179,8 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// The inner error means that no node waits at the address.
+    /// Connects to the node that waits to be added, and checks its id, protocol and key. The outer error is a
+    /// mismatch. The inner error means that no node waits at the address.
     fn connect(&self) -> Result<std::io::Result<Candidate>, Error> {
         let config = &self.run.config;
         let candidate = Candidate::connect(&config.dial_address(self.node_id)?);
@@ -228,8 +235,11 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// A value that changes as long as the change makes progress, which extends its deadline: the commit slot on the way to a signed
-    /// change's boundary, a learner's matched slot, or the time of its last reply during a snapshot transfer.
+    /// A value that changes as long as the membership change makes progress, which extends its deadline.
+    ///
+    /// - Without learners: the commit slot, while a signed change waits for its boundary, the slot at which
+    ///   it takes effect.
+    /// - For a learner: its matched slot, or the time of its last reply during a snapshot transfer.
     fn progress(&self) -> Option<u64> {
         if !self.has_learners {
             return self.current_membership().boundary.map(|_| self.run.commit().0);
@@ -249,6 +259,7 @@ impl<'a> Change<'a> {
         self.current_membership().membership.members.iter().fold(why.into(), named)
     }
 
+    /// Whether this node may submit a membership change: it leads, or the protocol needs no leader for one.
     fn takes_changes(&self) -> bool {
         self.access.is_leader()
             || !self.has_learners

@@ -147,6 +147,8 @@ impl Model {
         self.ask(Op::Del, "", Duration::ZERO).await.map(drop)
     }
 
+    /// Runs a command on the model. `argv` is split at white space, and a read waits up to `wait` for a reply
+    /// other than null.
     async fn ask(&self, op: Op, argv: &str, wait: Duration) -> Result<Reply, Error> {
         let mut call = self.call(op, argv, &[])?;
         call.wait = wait;

@@ -35,6 +35,7 @@ use std::time::{Duration, Instant};
 
 /// How often the supervisor checks the node.
 const TICK: Duration = Duration::from_millis(100);
+/// The number of ticks over which the operations per second are averaged.
 const RATE_TICKS: usize = 100;
 
 /// The handles of a running node. They stay readable after it has ended.
@@ -44,11 +45,14 @@ pub(super) struct Access {
     pub group: Arc<Group>,
     pub queue: Arc<Queue>,
     pub status: Arc<Status>,
+    /// Sends requests to the replica's thread.
     pub probe: Arc<DataPlaneProbe>,
+    /// The counters of the safety verifier, which compares replicas.
     pub verifier: Arc<quorate_replica::snapshots::Counts>,
     /// The number of operations at each of the last ticks.
     pub operations: Mutex<VecDeque<(Instant, u64)>>,
-    /// The channel for the calls of a trusted transport, with the doorbell that wakes the replica.
+    /// With `trusted_transport`: the channel for the caller's `request_vote` and `append_entries` calls, and
+    /// the doorbell that wakes the replica.
     pub transport: Option<(Sender<Request>, Arc<dyn Doorbell>)>,
 }
 
@@ -90,17 +94,21 @@ impl Access {
     }
 }
 
-/// The fields are dropped in order, which ends the node's threads before the directory is unlocked.
+/// A running node. The fields are dropped in order, which ends the node's threads before the directory is
+/// unlocked.
 pub(super) struct EmbeddedNode {
     threads: Threads,
     node: Node,
+    /// The counters of a graceful shutdown.
     ending: Ending,
     events: Receiver<TimedEvent>,
-    /// The applied index at the last tick, and at the last request for a snapshot.
+    /// The applied index at the last tick.
     applied: u64,
+    /// The applied index at the last request for a snapshot.
     requested: u64,
-    /// The last inquiry about a missed removal, and when it began.
+    /// The last inquiry among the members whether this node was removed (`removal`). It gets a value if so.
     inquiry: Option<Receiver<()>>,
+    /// When that inquiry began.
     inquired: Instant,
     _lock: FileLock,
 }
@@ -220,6 +228,8 @@ impl EmbeddedNode {
         Ok(())
     }
 
+    /// Whether the members have confirmed that this node was removed. Starts the next inquiry when one is
+    /// due.
     fn has_missed_removal(&mut self, run: &Run, access: &Access) -> bool {
         let answer = self.inquiry.as_ref().map_or(Err(TryRecvError::Disconnected), Receiver::try_recv);
         if answer == Err(TryRecvError::Disconnected) && removal::PERIOD <= self.inquired.elapsed() {

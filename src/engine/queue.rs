@@ -89,6 +89,7 @@ impl Latencies {
     }
 }
 
+/// A batch that waits in the queue.
 pub(super) struct Gathered {
     pub commands: Writer,
     pub outcome: Arc<Outcome>,
@@ -138,6 +139,7 @@ impl Outcome {
 /// A handle with which one command's caller waits for the outcome of its batch.
 pub(super) struct Ticket {
     outcome: Arc<Outcome>,
+    /// The command's index in its batch.
     pub position: u32,
     /// Where this ticket's waker is among those of the outcome.
     waker: Option<usize>,
@@ -229,6 +231,7 @@ impl Queue {
         Ok(Ticket { outcome, position: 0, waker: None })
     }
 
+    /// Locks the queue, unless it is closed or full.
     fn admit(&self) -> Result<MutexGuard<'_, State>, Error> {
         let state = lock(&self.state);
         if state.is_closed {

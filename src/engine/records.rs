@@ -12,7 +12,7 @@ use quorate_store::Keyspace;
 #[derive(Clone, Copy)]
 #[repr(u8)]
 pub(super) enum Table {
-    /// The header of a capture (`machine`).
+    /// The header of the stored copy of the caller's snapshot (`machine`).
     Header = b'h',
     /// A chunk of the snapshot of the caller's machine.
     Chunks = b'c',
@@ -24,6 +24,7 @@ pub(super) enum Table {
 
 pub(super) struct Records {
     pub keyspace: Keyspace,
+    /// A reused buffer for a key with its table's prefix.
     key: Vec<u8>,
     /// Commands that wait for `flush`. They are batched so that the store can prefetch their keys.
     commands: Vec<u8>,
@@ -76,8 +77,8 @@ impl Records {
         };
         match sender {
             Some((node, asks)) => {
-                // The store binds workers only to native clients. An engine has none, so its nodes use the
-                // ids of native clients.
+                // The store binds a worker only to the id of a native client. An engine has no native
+                // clients, so to bind its nodes it maps their ids into that range.
                 let is_bound = asks || command.keys().any(|key| self.keyspace.binds_workers(key));
                 let node = NodeId(if is_bound { node.0.saturating_add(NODES_MAX as u8) } else { 0 });
                 let context = Context { origin: Origin { node, ..Origin::default() }, ..context() };
@@ -88,6 +89,7 @@ impl Records {
         self.keyspace.expand(&replies.bytes, out);
     }
 
+    /// Runs one command at once, and returns the bulk string of its reply.
     fn call(&mut self, op: Op, table: Table, key: &[u8], value: Option<&[u8]>) -> Option<&[u8]> {
         self.flush();
         self.encode(op, table, key, value);

@@ -1,11 +1,13 @@
-//! How an engine learns of a removal that it missed. Engines have no admin endpoint, so it sends a hello to each member without a link,
-//! and a member appends a notice to its refusal:
+//! How an engine learns that it was removed from its cluster while it was away. Engines have no admin
+//! endpoint to ask, so the node sends a handshake's hello to each member to which it has no link. A member
+//! refuses a non-member, and appends a signed notice of the current membership:
 //!
 //! ```text
 //! epoch u64 · positions of its members u64 · signature [64]
 //! ```
 //!
-//! The refusal alone proves nothing: anyone can send one, and so does a member that has missed this node's addition.
+//! The refusal alone proves nothing: anyone can send one, and so does a member that has missed this node's
+//! addition.
 
 use super::join::probe;
 use super::{ConsensusConfig, Error};
@@ -67,7 +69,7 @@ pub(super) fn inquire(
             shows_removal(&notice, own.cluster.id, member, (me, current.membership.epoch)).then_some(())
         };
         let asked = current.membership.members.iter().filter(|member| silent.contains(member.id));
-        // Of f + 1 members, one is correct.
+        // Require f + 1 confirmations, so that at least one is from a correct member.
         if asked.filter_map(confirms).nth(config.faulty()).is_some() {
             let _ = removal.send(());
         }

@@ -162,6 +162,7 @@ impl Supervisor<'_> {
         node.supervise(self.run, &self.stop)
     }
 
+    /// Lets `start_node` return, if it has not yet.
     fn announce(&mut self) {
         self.started.take().into_iter().for_each(|started| started.give(Ok(())));
     }
@@ -178,7 +179,8 @@ impl Supervisor<'_> {
         }
         let mut members = [peers, std::slice::from_ref(node_id)].concat();
         members.arrange();
-        // A node that joins may name any of the members, so its list need not be a valid cluster.
+        // A node that joins may name any of the members, so its list need not be a valid cluster. It then
+        // probes with f = 0, which is valid for every size.
         let fits = members.len() == config.cluster_size;
         let asking = ConsensusConfig {
             max_byzantine_nodes: if fits { config.faulty() } else { 0 },
@@ -202,6 +204,8 @@ impl Supervisor<'_> {
         Ok(Some((identity, resolved)))
     }
 
+    /// Listens until `add_node` on a member sends this node its identity, and creates its files. `why` is the
+    /// reason for waiting. Returns `None` if the engine is stopped first.
     fn await_invitation(
         &mut self,
         directory: &DataDirectory,

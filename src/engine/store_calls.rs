@@ -109,9 +109,9 @@ impl StoreCall {
     /// Runs the command. A write is forwarded to the leader even without `forward_proposals`, because the
     /// workers are on all nodes.
     pub async fn run(&self, engine: &ConsensusEngine) -> Result<Reply, Error> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut reply = self.submit(engine, if self.op.is_read() { Kind::Read } else { Kind::Write }).await?;
-        while reply == Reply::Null && begun.elapsed() < self.wait {
+        while reply == Reply::Null && started_at.elapsed() < self.wait {
             async_io::Timer::after(POLL).await;
             // The awaited value never changes once it exists, so a local read cannot be stale.
             reply = self.submit(engine, Kind::LocalRead).await?;

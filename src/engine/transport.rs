@@ -25,7 +25,9 @@ use std::time::Duration;
 const CALLS_MAX: usize = 1024;
 /// Terms and indexes must be below this, so that additions cannot overflow.
 const NUMBER_MAX: u64 = 1 << 61;
+/// A Paxos round must be below this.
 const ROUND_MAX: u64 = 1 << 30;
+/// How many slots beyond the commit slot a leaderless Paxos vote request may be.
 const AHEAD_MAX: u64 = 1000;
 /// The last millisecond of the year 9999.
 const TIMESTAMP_MAX: f64 = 253_402_300_799_999.0;
@@ -51,12 +53,14 @@ pub(super) struct EngineTap {
 /// The call that the protocol core is handling.
 struct Delivered {
     from: MemberId,
-    /// The answer that means success. A higher slot does too.
+    /// The core's answer that counts as success. For an append, a higher matched slot counts too.
     success: Option<Answer>,
     verdict: Give<Verdict>,
     until: Instant,
-    /// The core has found a protocol violation in the call, and will not reply.
+    /// The core has found a protocol violation in the call, and will not reply. A `Call::Term` then follows,
+    /// to get a refusal with the current term.
     is_rejected: bool,
+    /// The core's answer, once it is seen: its term, and whether it agreed.
     answer: Option<(Term, bool)>,
 }
 
@@ -89,6 +93,7 @@ impl EngineTap {
         (from, call)
     }
 
+    /// Completes the current call if it is answered or has timed out, and returns the next call for the core.
     fn next_call(&mut self, now: Instant) -> Option<(MemberId, Call)> {
         // The caller gets the answer one turn after the core gave it, when the replica has published its new
         // state.
@@ -105,6 +110,7 @@ impl EngineTap {
 }
 
 impl Delivered {
+    /// Looks for the answer to this call, or its rejection, among the effects of a turn.
     fn observe(&mut self, effects: &Effects) {
         self.is_rejected |= effects.faults.iter().any(|fault| fault.peer == self.from.position());
         let replies = effects.outgoing.iter().filter(|outgoing| outgoing.to == self.from.position());

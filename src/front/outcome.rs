@@ -12,8 +12,8 @@ pub(crate) enum Outcome {
     Replies(Bytes, Vec<u32>),
     /// One error for every command.
     Failed(Failure),
-    /// The outcomes of the commands at these positions. The outcomes of the other commands follow later, but
-    /// those commands no longer count as in flight.
+    /// The outcomes of only the commands at these positions. The outcomes of the other commands follow later,
+    /// but those commands no longer count as in flight.
     Parts(Vec<(Range<u32>, Outcome)>),
 }
 
@@ -75,5 +75,6 @@ pub(crate) type Finished = (Kind, u64, Outcome);
 pub(crate) struct ChunkError {
     /// The reply to the whole command, which has certainly not run.
     pub text: String,
+    /// Whether the upload may go on by sending the chunk again.
     pub may_retry: bool,
 }

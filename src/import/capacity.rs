@@ -6,7 +6,8 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-/// What the store counts beside the bytes of a key, of a small hash's field, and of an entry of a larger collection.
+/// The store's overhead in bytes for a key, for a small hash's field, and for an entry of a larger
+/// collection.
 const KEY_BYTES: usize = 64;
 const FIELD_BYTES: usize = 48;
 const ENTRY_BYTES: usize = 18;
@@ -19,7 +20,7 @@ pub struct Partition {
     pub last_slot: u16,
     /// 0 means no limit.
     pub quota: u64,
-    /// What it holds now, with the keys added and without those that they replace.
+    /// Its estimated size: the current size, plus the imported keys, minus the keys that they replace.
     pub bytes: Cell<u64>,
 }
 
@@ -51,7 +52,8 @@ impl Capacity {
         class.get(class.partition_point(|partition| partition.last_slot < slot))
     }
 
-    /// Counts a key whose pieces have this `size`. Returns its partition, if the cluster can tell the size of the key that it replaces.
+    /// Adds a key, whose value takes `size` bytes, to its partition. Returns the partition if the cluster can
+    /// report the size of the key that it replaces, for the caller to subtract.
     pub(crate) fn add(&self, key: &Key, size: usize) -> Option<Rc<Partition>> {
         let partition = self.partition(&key.name)?;
         partition.bytes.update(|bytes| bytes.saturating_add((KEY_BYTES + key.name.len() + size) as u64));
@@ -59,6 +61,7 @@ impl Capacity {
     }
 }
 
+/// Estimates the bytes that one piece of a value takes in the store. Large values are read in several pieces.
 pub(crate) fn size(piece: &Piece) -> usize {
     let bytes = |elements: &[Vec<u8>]| elements.iter().map(Vec::len).sum::<usize>();
     match piece {
@@ -67,7 +70,7 @@ pub(crate) fn size(piece: &Piece) -> usize {
         Piece::Elements(Collection::Hash, elements) if elements.len() / 2 <= SMALL_HASH_FIELDS_MAX => {
             bytes(elements) + elements.len() / 2 * FIELD_BYTES
         }
-        // The name is in three trees.
+        // The store keeps an expiring field's name in three trees.
         Piece::ExpiringFields(fields) => {
             fields.iter().map(|field| 3 * (ENTRY_BYTES + field.name.len()) + 8 + field.value.len()).sum()
         }

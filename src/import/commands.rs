@@ -59,7 +59,7 @@ fn flags(name: &str) -> Option<Flags> {
 }
 
 fn is_administrative(name: &str) -> bool {
-    // Modules call their internal commands so.
+    // Redis modules name their internal commands like this.
     name.starts_with('_')
         || name.contains("._")
         || ADMINISTRATIVE.split(' ').any(|it| it == name || Some(it) == name.split('|').next())

@@ -1,4 +1,5 @@
-//! Copies and compares the fields of a hash, with their expiry times.
+//! Copies a hash's fields with their expiry times to the cluster, and compares them with the source's. A
+//! *deadline* is an expiry time in Unix milliseconds.
 
 use super::replacement::Replacement;
 use super::resp_client::Reply;
@@ -25,7 +26,8 @@ fn may_be_gone(deadline: u64) -> bool {
     deadline <= now_ms() + CLOCK_SKEW
 }
 
-/// Expiry times may differ by `tolerance` milliseconds.
+/// Checks the values and expiry times of these fields in the cluster. Expiry times may differ by `tolerance`
+/// milliseconds.
 pub fn compare(target: &mut Target, key: &Rc<Key>, fields: Vec<ExpiringField>, tolerance: u64) {
     let fields = Rc::<[ExpiringField]>::from(fields);
     let (count, names) = (fields.len().to_string(), Vec::from_iter(fields.iter().map(|it| &it.name[..])));
@@ -66,7 +68,8 @@ pub fn compare_count(target: &mut Target, key: &Rc<Key>, len: usize, deadlines: 
     });
 }
 
-/// How many of a hash's fields expire at each time within the next hour. A comparison of one key takes less.
+/// How many of a hash's fields expire at each time within the next hour. Later times are irrelevant, because
+/// comparing one key takes less than an hour.
 #[derive(Clone, Default)]
 pub struct Deadlines(Option<Rc<RefCell<BTreeMap<u64, usize>>>>);
 
@@ -83,6 +86,7 @@ impl Deadlines {
         Deadlines(Some(counts))
     }
 
+    /// Returns how many of the fields may already have expired in the cluster.
     pub fn may_be_gone(&self) -> usize {
         let count =
             |counts: &BTreeMap<u64, usize>| counts.range(..=now_ms() + CLOCK_SKEW).map(|it| it.1).sum();

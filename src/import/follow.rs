@@ -1,6 +1,8 @@
-//! [`Follower`]: learns from the source's replication stream which keys have changed.
+//! [`Follower`]: learns from the source's replication stream which keys have changed. The *source* is the Redis server being imported, and the *target* is the cluster.
 //!
-//! Those keys are copied again. Replaying the commands would fail on those that Quorate lacks, and could not be repeated after a failover.
+//! Those keys are copied again. Replaying the commands would fail on those that Quorate lacks, and could not
+//! be repeated after a failover. A *gap* is a change whose keys are unknown, such as `FLUSHDB`, after which a
+//! whole database is copied again.
 
 use super::live::Live;
 use super::resp_client::{Connection, Reply, Server, malformed};
@@ -17,30 +19,37 @@ use std::time::{Duration, Instant};
 /// Above this backlog the stream is not read, and waits in the source's buffer.
 const BACKLOG_BYTES_MAX: usize = 128 << 20;
 
+/// The changes that the reader thread has seen and that are not yet copied.
 #[derive(Default)]
 struct Changes {
+    /// The names of the changed keys, by database.
     keys: BTreeMap<u64, BTreeSet<Vec<u8>>>,
+    /// The approximate memory that `keys` takes.
     bytes: usize,
     /// The replication offset up to which `keys` is complete.
     offset: u64,
-    /// Why later changes are unknown.
+    /// The error that ended the stream, if it has ended.
     end: Option<String>,
     /// The databases that a command has changed without naming keys, with that command. `None` stands for all.
     gaps: BTreeMap<Option<u64>, String>,
-    /// When the last acknowledgement was sent, once they have ended.
+    /// When the import stopped sending acknowledgements. It stops them only under a `Guard`.
     acknowledged_at: Option<Instant>,
 }
 
-/// A master with `min-replicas-to-write` counts every replica that has sent an acknowledgement lately, and must not count the import.
+/// Present if the source has `min-replicas-to-write`. Such a master counts every replica that has sent an
+/// acknowledgement lately, and must not count the import.
 ///
-/// A replica that connects with `SYNC` need not send any once its stream has begun, so it counts only for its first seconds.
+/// The import then connects with `SYNC`, which needs no acknowledgements once the stream has begun. So it
+/// counts only for its first seconds.
 #[derive(Clone, Copy)]
 pub struct Guard {
+    /// How long the master counts a replica after its last acknowledgement.
     counts_for: Duration,
 }
 
 impl Guard {
-    /// Fails if those seconds would let the master accept writes that it refuses now.
+    /// Returns `None` unless the source is a master with `min-replicas-to-write`. Fails if it has too few
+    /// replicas now, because counting the import would let it accept writes that it refuses.
     pub fn of(live: &mut Live) -> Result<Option<Guard>, Failure> {
         let info = live.info(Some("replication"))?;
         let Some(good) = info.number("min_slaves_good_slaves").filter(|_| !info.is_replica()) else {
@@ -95,6 +104,7 @@ impl Follower {
         BACKLOG_BYTES_MAX / 2 < self.changes().bytes
     }
 
+    /// Returns the error that ended the stream, if it has ended.
     pub fn end(&self) -> Option<String> {
         self.changes().end.clone()
     }
@@ -131,23 +141,26 @@ impl Follower {
     }
 }
 
+/// Reads the replication stream, on a thread of its own.
 struct Reader {
     connection: Connection,
     server: Server,
     /// A second connection, for `COMMAND` queries.
     second: Option<Connection>,
-    /// The source's `COMMAND INFO` of each command.
+    /// The source's `COMMAND INFO` for each command seen, which gives the positions of its keys.
     layouts: BTreeMap<Vec<u8>, Reply>,
     database: u64,
 }
 
-/// A snapshot whose beginning has been read.
+/// The RDB snapshot that precedes the replication stream, after its first bytes have been read.
 struct Snapshot {
-    /// The line before it, with its length or its end mark.
+    /// The line before the snapshot, with its length or its end mark.
     line: Vec<u8>,
     /// `Connection::bytes_read` at its first byte.
     start: u64,
+    /// The snapshot's bytes that have been read.
     prefix: Vec<u8>,
+    /// The replication offset at which the stream begins.
     offset: u64,
 }
 
@@ -159,6 +172,8 @@ enum Effect {
 }
 
 impl Reader {
+    /// Requests a full sync, and reads the start of the snapshot. With `is_guarded` it uses `SYNC` instead of
+    /// `PSYNC`, as `Guard` explains.
     fn connect(server: &Server, is_guarded: bool) -> io::Result<(Reader, Snapshot)> {
         let refused = |command: &str, error: &dyn std::fmt::Display| {
             io::Error::other(format!(
@@ -189,6 +204,7 @@ impl Reader {
         Ok((reader, Snapshot { line, start, prefix, offset }))
     }
 
+    /// Skips the snapshot, and then records each command's keys in `changes` until the `Follower` is dropped.
     fn run(
         &mut self,
         snapshot: Snapshot,
@@ -258,6 +274,7 @@ impl Reader {
         }
     }
 
+    /// Works out which keys a command of the stream has changed.
     fn effect(&mut self, command: &Reply) -> io::Result<Effect> {
         let (sent, argv) = (
             command.at(0).text().to_ascii_uppercase(),
@@ -338,7 +355,8 @@ fn snapshot_offset(connection: &mut Connection, prefix: &mut Vec<u8>) -> io::Res
     Err(malformed())
 }
 
-/// A source that is itself a replica begins its stream without `SELECT`.
+/// Returns the database in which the stream begins, from the snapshot's property `repl-stream-db`. A source
+/// that is itself a replica begins its stream without `SELECT`.
 fn stream_database(prefix: &[u8]) -> u64 {
     let found = (0..prefix.len()).find_map(|at| prefix[at..].strip_prefix(b"repl-stream-db\xc0")?.first());
     found.map_or(0, |database| u64::from(*database))

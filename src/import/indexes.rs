@@ -6,14 +6,16 @@ use super::target::Target;
 use quorate_control::members::Failure;
 use quorate_resp::coordination::search::{LEVEL_3_OPTION, OLDER_DEFINITION_CURE};
 
-/// The options of an index, and then each field.
+/// The arguments of `FT.CREATE`: first the options of the index, and then one clause for each field.
 type Clauses<'a> = Vec<Vec<&'a [u8]>>;
 
-/// What Valkey Search has in place of options that Quorate lacks, unless they were set.
+/// The default values of Valkey Search for two options that Quorate lacks. Other values are reported as a
+/// problem.
 const VALKEY_DEFAULTS: [(&str, &str); 2] =
     [("punctuation", ",.<>{}[]\"':;!@#$%^&*()-+=~/\\|?"), ("min_stem_size", "4")];
 
-/// The indexes of database 0. It reports those that cannot be listed or copied.
+/// Returns the names of the source's indexes in database 0. Reports a problem for indexes in other databases,
+/// or if the list is refused.
 pub fn names(live: &mut Live, target: &mut Target) -> Result<Vec<Vec<u8>>, Failure> {
     let has_search = live.at_start.has("module:search");
     // Only Valkey has indexes in other databases.
@@ -66,8 +68,9 @@ pub fn copy(live: &mut Live, target: &mut Target) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Below feature level 6, the `FT.INFO` of Quorate does not show that an index has the rules of level 3. It must have them if the
-/// current rules refuse its definition.
+/// Runs `FT.CREATE` on the target. If the source is a Quorate cluster and the current syntax refuses the
+/// definition, retries it under the rules of feature level 3. Below feature level 6, `FT.INFO` does not show
+/// that an index has those rules, so the refusal is the only sign.
 fn create(live: &Live, target: &mut Target, mut command: Vec<&[u8]>) -> Result<Reply, Failure> {
     let reply = target.ask(0, &command)?;
     let is_older_syntax = matches!(&reply, Reply::Error(text) if text.ends_with(OLDER_DEFINITION_CURE));
@@ -97,13 +100,15 @@ fn copy_aliases(live: &mut Live, target: &mut Target, index: &[u8]) -> Result<()
     Ok(())
 }
 
-/// Stands for the length of a list, which depends on the defaults that a server shows.
+/// A placeholder for a list's length in a clause. `command` fills it in. Definitions are compared without the
+/// lengths, because servers differ in which defaults they list.
 const COUNT: &[u8] = b"\xffcount";
 
 fn words(list: &Reply) -> impl Iterator<Item = &[u8]> {
     list.items().iter().map(Reply::text)
 }
 
+/// Converts a reply to `FT.INFO` into the clauses that define the index.
 fn clauses(info: &Reply) -> Clauses<'_> {
     let mut options = Vec::from_iter(words(info.field("index_options")));
     for [name, value] in info.field("index_definition").items().as_chunks().0 {
@@ -130,7 +135,7 @@ fn stopwords(info: &Reply) -> Option<&Reply> {
         .find(|it| matches!(it, Reply::List(_)))
 }
 
-/// Valkey nests the options of a vector field.
+/// Converts the options of a vector field, which Valkey lists as a nested reply.
 fn vector_options(index: &Reply) -> Vec<&[u8]> {
     let algorithm = index.field("algorithm");
     let mut clause = vec![algorithm.field("name").text(), COUNT];
@@ -148,6 +153,7 @@ fn vector_options(index: &Reply) -> Vec<&[u8]> {
     clause
 }
 
+/// Converts one attribute of `FT.INFO` into its `SCHEMA` clause.
 fn field(info: &Reply) -> Vec<&[u8]> {
     let (mut items, mut clause) = (info.items().iter().peekable(), Vec::new());
     while let Some(word) = items.next().map(Reply::text) {
@@ -200,6 +206,7 @@ fn command<'a>(name: &'a [u8], clauses: &Clauses<'a>, counts: &'a [String]) -> V
     words
 }
 
+/// Whether each `found` clause has every word of the corresponding `wanted` clause.
 fn covers(found: &Clauses<'_>, wanted: &Clauses<'_>) -> bool {
     // Redis adds UNF where it makes no difference.
     let has = |clause: &[&[u8]], word: &[u8]| word == b"UNF" || clause.contains(&word);

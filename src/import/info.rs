@@ -30,6 +30,7 @@ impl Info {
         self.text(name).parse().ok()
     }
 
+    /// Returns the server's replication offset.
     pub fn offset(&self) -> u64 {
         self.number("master_repl_offset").unwrap_or(0)
     }

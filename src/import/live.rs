@@ -1,4 +1,4 @@
-//! [`Live`]: reads a running server with `SCAN` and `DUMP`, which managed services allow too.
+//! [`Live`]: reads the source, a running Redis server, with `SCAN` and `DUMP`, which managed services allow too. A `Pass` says what to do with each key, such as copying it to the target cluster or comparing it.
 
 use super::info::Info;
 use super::resp_client::{Connection, Reply, Server, encode, malformed};
@@ -13,23 +13,28 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::rc::Rc;
 
-/// The source buffers the values of a batch, so their number follows the sizes seen.
+/// The intended size of a batch of `DUMP` replies, which the source has to buffer. The number of keys in a
+/// batch adapts to the sizes seen so far.
 const BATCH_BYTES: usize = 4 << 20;
 const BATCH_KEYS: usize = 1024;
 
 /// Takes the number of all keys, and the keys and bytes since its last call.
 pub type Progress<'a> = &'a mut dyn FnMut(usize, usize, u64);
 
+/// Receives each key that `extra_keys` finds, with the source's error if it refused to say whether the key
+/// exists.
 pub type Found<'a> = &'a mut dyn FnMut(&mut Target, Rc<Key>, Option<&str>);
 
 pub struct Live {
     pub server: Server,
+    /// The server's `INFO` when the import connected.
     pub at_start: Info,
     connection: Connection,
     /// Whether `DUMP` counts as a use of its key, as it does before Redis 7.2.
     touches_keys: bool,
-    /// Redis 6 lacks `PEXPIRETIME`.
+    /// Whether the server has `PEXPIRETIME`, which Redis 6 lacks.
     has_deadlines: bool,
+    /// The number of keys in the next batch.
     batch_keys: usize,
 }
 
@@ -49,7 +54,7 @@ impl Live {
         Ok(live)
     }
 
-    /// Why the command fails for every key, if it does.
+    /// Runs a command as a test, and returns its error if the command would fail for every key.
     fn refusal(&mut self, argv: &[&[u8]]) -> Result<Option<String>, Failure> {
         Ok(match self.ask(argv)? {
             // The slot of this key need not have a master.
@@ -85,10 +90,13 @@ impl Live {
         self.with(|connection| connection.call(&argv)).map(|reply| Info::parse(&reply))
     }
 
+    /// Whether the import includes this database.
     pub(crate) fn is_chosen(&self, database: u64) -> bool {
         self.server.database.is_none_or(|chosen| chosen == database)
     }
 
+    /// Returns the pass that compares both sides. Without `PEXPIRETIME`, expiry times are computed from
+    /// `PTTL` and get a tolerance.
     pub fn comparison(&self) -> Pass {
         Pass::Compare(if self.has_deadlines { 0 } else { CLOCK_SKEW })
     }
@@ -182,6 +190,7 @@ impl Live {
         target.flush()
     }
 
+    /// Reads these keys with their expiry times, in batches, and applies `pass` to each.
     pub(crate) fn visit(
         &mut self,
         pass: Pass,
@@ -217,7 +226,7 @@ impl Live {
         Ok(())
     }
 
-    /// The inner error concerns only the command's key.
+    /// Reads a reply. The outer error ends the import, and the inner one concerns only the command's key.
     fn key_reply(&mut self) -> Result<Result<Reply, String>, Failure> {
         self.with(|connection| match connection.reply()? {
             Reply::Error(text) if concerns_key(&text) => Ok(Err(text)),
@@ -225,6 +234,7 @@ impl Live {
         })
     }
 
+    /// Reads the replies that give a key's expiry time, and returns that time in Unix milliseconds.
     fn read_deadline(&mut self) -> Result<Result<Option<u64>, String>, Failure> {
         let time = self.key_reply()?.map(|reply| reply.number::<u64>());
         if self.has_deadlines {
@@ -235,6 +245,8 @@ impl Live {
         Ok(time.map(|time| time.map(|left| left.saturating_add(1000 * seconds + micros / 1000))))
     }
 
+    /// Reads a reply to `DUMP`, and applies `pass` to the value. A copy deletes the target's key if the
+    /// source no longer has it.
     fn read_value(&mut self, pass: Pass, target: &mut Target, key: Key) -> Result<(), Failure> {
         let line = self.with(Connection::line)?;
         let (item, len) = self.with(|_| Item::header(&line).ok_or_else(malformed))?;
@@ -266,7 +278,8 @@ impl Live {
         target.check()
     }
 
-    /// Passes on the keys that only the target has. One that the user may not ask the source about comes with the error.
+    /// Calls `found` for each key that only the target has. If the source's access rules refuse `EXISTS` for
+    /// a key, `found` gets that key too, with the error.
     pub fn extra_keys(
         &mut self,
         target: &mut Target,

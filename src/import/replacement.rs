@@ -31,12 +31,15 @@ pub struct Replacement {
     strategy: Strategy,
     commands: Vec<Command>,
     bytes: usize,
-    /// `Target::refused_keys` before the first command that was sent.
+    /// The value of `Target::refused_keys` before the first command was sent. If it has grown since, a write
+    /// may have been refused.
     refused_before: usize,
     failure: Option<Failure>,
 }
 
-/// A name in the same class and hash slot, which the same ACL prefixes cover. A repeated import finds what an interrupted one has left.
+/// Returns the temporary name under which a large value is built. It is in the key's class and hash slot, and
+/// the same ACL prefixes cover it. It depends only on the key, so a repeated import cleans up after an
+/// interrupted one.
 fn staging_name(key: &[u8]) -> Vec<u8> {
     let tagged = [key, SUFFIX, b"{", key, b"}"].concat();
     let numbered = (0_u64..).map(|number| [key, SUFFIX, number.to_string().as_bytes()].concat());
@@ -94,7 +97,8 @@ impl Replacement {
         Ok(())
     }
 
-    /// The name to build the value under, if the cluster would rename that.
+    /// Returns the temporary name to build the value under, or `None` if the cluster would refuse to rename
+    /// it.
     fn staging(&self, target: &mut Target) -> Result<Option<Vec<u8>>, Failure> {
         let name = staging_name(&self.key.name);
         let reply = target.ask(self.key.database, &[b"RENAME", &name, &name])?;
@@ -117,7 +121,7 @@ impl Replacement {
                     target.discard(database, &staging);
                     return flushed;
                 }
-                // If the answer is lost, the repetition finds no such key.
+                // "No such key" means that an earlier attempt renamed the key and its reply was lost.
                 if let Reply::Error(text) = target.ask(database, &[b"RENAME", &staging, &self.key.name])?
                     && !text.contains("no such key")
                 {

@@ -26,7 +26,8 @@ pub fn show(key: &Key) -> String {
 }
 
 impl Report {
-    /// Returns whether the reason is new.
+    /// Records that the key or other object `name` has a problem. Returns whether it is the first with this
+    /// reason.
     pub fn add(&mut self, reason: &str, name: String) -> bool {
         let has_space = self.problems.len() < REASONS_MAX || self.problems.contains_key(reason);
         let (count, names) =

@@ -18,18 +18,22 @@ const QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// The counters of a server that its clients' writes change.
 pub struct Writes {
+    /// `rdb_changes_since_last_save` and `rdb_last_save_time`.
     saved: [Option<u64>; 2],
+    /// The number of calls of commands that may write.
     calls: u64,
 }
 
 impl Writes {
-    /// Neither sign is enough: a save resets the count of changes, and a write command may change nothing.
+    /// Whether the data has changed since `earlier`. Both kinds of counter must differ, because a save alone
+    /// resets the count of changes, and a write command may change nothing.
     pub fn happened_since(&self, earlier: &Writes) -> bool {
         self.saved != earlier.saved && self.calls != earlier.calls
     }
 }
 
 impl Live {
+    /// Returns the failure that says why applications must not switch from this server to the cluster.
     pub(crate) fn unfit(&self, why: &str) -> Failure {
         Failure {
             kind: Kind::CheckFailed,
@@ -103,7 +107,7 @@ impl Live {
         })
     }
 
-    /// Names the libraries of functions, or says that they cannot be listed.
+    /// Reports each of the source's function libraries as unsupported, or that they cannot be listed.
     pub fn report_functions(&mut self, target: &mut Target) -> Result<(), Failure> {
         let libraries = self.ask(&[b"FUNCTION", b"LIST"])?;
         for library in libraries.items() {

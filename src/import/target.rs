@@ -1,4 +1,7 @@
 //! [`Target`]: sends commands to the cluster in batches, and repeats them through failovers. Each must be idempotent.
+//!
+//! A queued command with the check of its reply is a `Step`. If one step must be repeated, all steps of its
+//! key in the batch are.
 
 use super::capacity::Capacity;
 use super::report::{Report, show};
@@ -47,7 +50,8 @@ pub(crate) enum Tolerance {
     None,
     /// An error, because the user's rules may not allow the command.
     Refusal,
-    /// Any reply for `CLOCK_SKEW` after the first wrong one, because the source may have expired something earlier. It is repeated.
+    /// A wrong reply, for up to `CLOCK_SKEW` after the first one, because the source may have expired a field
+    /// earlier than the cluster. The command is retried meanwhile.
     Lag(OnceCell<Instant>),
 }
 
@@ -58,9 +62,11 @@ impl Tolerance {
     }
 }
 
+/// A queued command, and the check of its reply.
 struct Step {
     tolerance: Tolerance,
     key: Rc<Key>,
+    /// The command's position in `Target::bytes`.
     bytes: Range<usize>,
     accepts: Box<dyn Fn(&Reply) -> bool>,
 }
@@ -76,8 +82,9 @@ pub struct Target {
     pub reply_bytes: usize,
     /// After a failure, nothing more is sent.
     failure: Option<Failure>,
-    /// The errors of writes, which explain what the comparison finds.
+    /// The error of each key whose write was refused. The comparison reports it as the cause of a difference.
     refusals: BTreeMap<String, String>,
+    /// The key that was rejected last, so that it is reported only once.
     last_reported: Option<Rc<Key>>,
     /// How often the commands of a key have failed.
     pub refused_keys: usize,
@@ -86,7 +93,7 @@ pub struct Target {
     is_comparing: bool,
     warn: Option<fn(&str)>,
     pub report: Report,
-    /// Only in a dry run.
+    /// The estimate of the partitions' sizes. Only a dry run has one.
     pub capacity: Option<Capacity>,
 }
 
@@ -112,7 +119,7 @@ impl Target {
                 let mut connection = self.servers[0].connect()?;
                 match connection.ask(&[b"CLIENT", b"ORDER", b"RELAXED"])? {
                     Reply::Error(text) if text.starts_with("NOAUTH") => return Err(io::Error::other(text)),
-                    // Strict order is only slower.
+                    // Other errors are ignored, because the default strict order is only slower.
                     _ => connection,
                 }
             }
@@ -121,14 +128,16 @@ impl Target {
         connection.select(database).map(|()| connection)
     }
 
-    /// Changes to the next node, unless the error is final.
+    /// Prepares a retry after `error`: pauses, and may switch to the next node. Fails if the error is
+    /// permanent, or if nothing has succeeded for too long since `progress_at`.
     fn recover(&mut self, error: &io::Error, progress_at: Instant) -> Result<(), Failure> {
         if error.kind() == ErrorKind::Other && !is_transient(&error.to_string())
             || 2 * TIMEOUT < progress_at.elapsed()
         {
             return Err(self.servers[0].failure(error));
         }
-        // An eventual class has the latest writes only on the node that took them, so a busy node is kept.
+        // Stay with a node that is only busy, because an eventually consistent class has the latest writes
+        // only on the node that took them.
         if error.kind() != ErrorKind::Other || 30 * PAUSE < progress_at.elapsed() {
             self.connection = None;
             self.servers.rotate_left(1);
@@ -261,10 +270,12 @@ impl Target {
         }
     }
 
+    /// Returns the failure of an earlier automatic flush, if there was one.
     pub(crate) fn check(&mut self) -> Result<(), Failure> {
         self.failure.take().map_or(Ok(()), Err)
     }
 
+    /// Sends all queued commands and checks their replies, retrying after transient errors.
     pub fn flush(&mut self) -> Result<(), Failure> {
         self.check()?;
         let mut steps = std::mem::take(&mut self.steps);
@@ -291,7 +302,8 @@ impl Target {
         let (count, bytes) = (commands.len(), commands.concat());
         let connection = self.connection(keys[0][0].key.database)?;
         connection.send(&bytes)?;
-        // After a protocol error the node closes the connection, and would do so again.
+        // These errors fail the whole attempt. After a protocol error the node closes the connection, and
+        // would do so again on a retry.
         let read = |_| {
             let reply = connection.reply()?;
             match error_in(&reply)

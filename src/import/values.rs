@@ -1,4 +1,8 @@
-//! The commands that copy a value, and those that compare it. The latter are plain reads, so they share no code with `RESTORE`.
+//! The commands that copy a value to the cluster, and those that compare it with the source's. The latter are
+//! plain reads, so they share no code with `RESTORE`.
+//!
+//! A value arrives from the RDB parser as a series of *pieces*, such as runs of a list's elements, so that a
+//! large one need not fit in memory.
 
 use super::capacity;
 use super::fields::{self, Deadlines};
@@ -18,6 +22,7 @@ pub const GEO_SET: &str = "a geo set: it arrives as a sorted set, but the geo co
 const HYPERLOGLOG: &str =
     "a HyperLogLog: it arrives as a string, but PFADD, PFCOUNT and PFMERGE are not supported";
 
+/// What one pass over the source's keys does with each value.
 #[derive(Clone, Copy)]
 pub enum Pass {
     /// Only reads the source.
@@ -32,22 +37,25 @@ pub enum Pass {
 /// How far a value has been read.
 #[derive(Default)]
 struct Position {
+    /// Whether any piece has been read.
     is_begun: bool,
     is_string: bool,
-    /// It is a stream, and only its groups and producers can follow.
+    /// Whether the value is a stream whose entries have all been read, so that only its groups and producers
+    /// can follow.
     has_all_entries: bool,
     collection: Option<Collection>,
     elements: usize,
     deadlines: Deadlines,
     /// Its estimated size in the cluster.
     bytes: usize,
-    /// Set while all parts of the value look like a type whose commands Quorate lacks.
-    disguise: Option<&'static str>,
+    /// The warning to report, while all pieces look like a HyperLogLog or a geo set, whose commands Quorate
+    /// lacks.
+    unsupported_type: Option<&'static str>,
 }
 
 impl Pass {
-    /// Handles the value that `read` passes on. It passes nothing for a key that does not exist. Returns false for such a key,
-    /// and for one that has expired.
+    /// Applies this pass to one key. `read` feeds the value's pieces to a sink, and feeds none if the key
+    /// does not exist. Returns false for such a key, and for one that has expired.
     pub fn visit(
         self,
         target: &mut Target,
@@ -90,7 +98,7 @@ impl Pass {
             Pass::Measure if at.is_begun => measure(target, &key, at.bytes),
             _ => {}
         }
-        if let Some(reason) = at.disguise.filter(|_| !matches!(self, Pass::Copy)) {
+        if let Some(reason) = at.unsupported_type.filter(|_| !matches!(self, Pass::Copy)) {
             target.problem(reason, show(&key));
         }
         target.check().map(|()| at.is_begun || is_omitted)
@@ -113,7 +121,8 @@ impl Position {
             elements: self.elements + added,
             deadlines: self.deadlines.after(piece),
             bytes: self.bytes + capacity::size(piece),
-            disguise: disguise(piece).filter(|_| !self.is_begun || self.disguise.is_some()),
+            unsupported_type: unsupported_type(piece)
+                .filter(|_| !self.is_begun || self.unsupported_type.is_some()),
         }
     }
 }
@@ -130,8 +139,9 @@ fn measure(target: &mut Target, key: &Rc<Key>, size: usize) {
     });
 }
 
-/// Redis stores HyperLogLogs as strings, and geo sets as sorted sets.
-fn disguise(piece: &Piece) -> Option<&'static str> {
+/// Returns a warning if the piece looks like a HyperLogLog or a geo set. Redis stores these as a string and a
+/// sorted set.
+fn unsupported_type(piece: &Piece) -> Option<&'static str> {
     // A geohash has 52 bits. Smaller ones than these lie in Antarctica.
     let is_geohash = |score: f64| score.fract() == 0.0 && (1 << 42..1u64 << 52).contains(&(score as u64));
     match piece {
@@ -192,7 +202,7 @@ fn copy(target: &mut Target, key: &Rc<Key>, value: &mut Replacement, at: &Positi
         (Piece::Json(text), _) => return value.write(target, "JSON.SET", &[b"$", &text]),
         (Piece::Elements(collection, elements), _) => {
             if collection == Collection::List && 0 < at.elements {
-                // Undoes an earlier attempt.
+                // Trim to the earlier pieces first, so that a retry does not append these elements twice.
                 value.write(target, "LTRIM", &[b"0", &digits(at.elements - 1)]);
             }
             return value.write(target, collection.command().name(), &slices(&elements));
@@ -214,6 +224,7 @@ fn each<T>(reply: &Reply, expected: &[T], matches: impl Fn(&Reply, &T) -> bool) 
         && reply.items().iter().zip(expected).all(|(item, it)| matches(item, it))
 }
 
+/// Whether the reply is an array of exactly these elements.
 fn lists(reply: &Reply, elements: &[Vec<u8>]) -> bool {
     each(reply, elements, |item, element| item.is(element))
 }
@@ -292,6 +303,7 @@ fn compare_group(target: &mut Target, key: &Rc<Key>, group: Group, consumer: Opt
     });
 }
 
+/// Compares what is known only after the last piece: the number of elements and the key's expiry time.
 fn compare_whole(target: &mut Target, key: &Rc<Key>, end: &Position, tolerance: u64) {
     let (len, deadline, of_fields) = (end.elements, key.deadline, end.deadlines.clone());
     let mut count = |command| target.expect(key, command, &[], move |reply| reply.number() == Some(len));

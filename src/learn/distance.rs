@@ -5,7 +5,8 @@
 
 use crate::aggregate::simd::InstructionSet;
 
-/// Sums are kept in this many independent parts, whatever the width of the registers.
+/// The number of independent partial sums. It does not depend on the width of the registers, so every
+/// processor adds in the same order.
 const LANES: usize = 32;
 
 /// How the distance between two vectors is measured.

@@ -1,4 +1,4 @@
-//! [`RestorePoint`]: rolls a used Lua state back to an earlier moment, exactly, down to its memory use and the order of its hash chains.
+//! [`RestorePoint`]: rolls a used Lua state back to an earlier moment, exactly, down to its memory use and the order of its hash chains. The C functions call a restore point a "checkpoint".
 
 use mlua::Lua;
 use std::ffi::c_void;
@@ -21,12 +21,13 @@ pub struct RestorePoint {
     lua: Lua,
     state: *const c_void,
     saved: NonNull<c_void>,
+    /// The state's memory use at the restore point.
     bytes: usize,
 }
 
 /// Marks a Lua state that has a restore point. It may not get a second one, because restoring the earlier
 /// would free the objects of the later.
-struct Taken;
+struct HasRestorePoint;
 
 impl RestorePoint {
     /// Collects the garbage, stops the collector, removes the memory limit and saves the state. Returns
@@ -34,11 +35,12 @@ impl RestorePoint {
     ///
     /// The string table is sized for `strings` more strings than an ordinary script run needs.
     pub fn take(lua: &Lua, strings: u32) -> Option<RestorePoint> {
-        if lua.set_app_data(Taken).is_some() {
+        if lua.set_app_data(HasRestorePoint).is_some() {
             return None;
         }
         lua.set_memory_limit(0).ok()?;
-        // `mlua` keeps what it allocates for its first callback and for further handles.
+        // Create a callback and spare handles now, because `mlua` never frees what it allocates for them, and
+        // that memory must be part of the restore point.
         lua.create_function(|_, ()| Ok(())).ok()?.call::<()>(()).ok()?;
         drop([(); SPARE_HANDLES].map(|()| lua.globals()));
         let state = lua.current_thread().to_pointer();

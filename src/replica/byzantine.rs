@@ -1,12 +1,13 @@
 //! Makes a node Byzantine, for tests. An `Interceptor` applies the attacks of
 //! [`quorate_consensus::pbft::attacks`] to the messages that the node's replica and store exchange with
-//! others, as in the simulator. The rest of the node is unchanged: links, tags and log. In a simulation with
+//! others, as in the simulator. The rest of the node is unchanged: links, MACs and log. In a simulation with
 //! Byzantine nodes, correct nodes have an `Interceptor` too. It changes nothing, but shows the attackers what
 //! correct nodes send each other.
 //!
 //! A HoneyBadger group gets the attacks of [`quorate_consensus::honeybadger::attacks`] in the same way. Each
 //! group in which the Byzantine nodes are a tolerated minority is attacked, except hierarchical ones:
-//! `quorate_sim` makes whole regions attack those.
+//! `quorate_sim` makes whole regions attack those. Each *era* of a group, the period in which it runs one
+//! protocol, is attacked separately.
 //!
 //! `quorate start` creates an interceptor only if the cargo feature `byzantine` is built in.
 
@@ -97,10 +98,13 @@ struct Plan {
     keys: Vec<(NodeId, SigningKey)>,
     seed: u64,
     attacks: Vec<Attack>,
+    /// Whether `Coalition::calm` was called.
     is_calm: bool,
 }
 
 impl Plan {
+    /// The attackers of a group. `None` unless the coalition has between 1 and `f` of its members, and the
+    /// group is not hierarchical.
     fn against(&self, group: &Group) -> Option<Faulty> {
         let (membership, protocol) = (group.class.membership(), group.class.protocol);
         let own = || self.keys.iter().filter(|(id, _)| membership.nodes().contains(*id));
@@ -148,12 +152,14 @@ enum Faulty {
 }
 
 impl Faulty {
+    /// The Byzantine nodes.
     fn corrupted(&self) -> NodeSet {
         match self {
             Faulty::Pbft(attackers) => attackers.corrupted(),
             Faulty::HoneyBadger(attackers) => attackers.corrupted(),
         }
     }
+    /// Appends to `out` the messages that the attack sends in place of `send`.
     fn instead(&mut self, now: Instant, send: Outbound, out: &mut Vec<Outbound>) {
         match self {
             Faulty::Pbft(attackers) => attackers.instead(now, send, out),
@@ -194,21 +200,21 @@ impl Coalition {
             }
         };
         let keys = secrets.iter().map(|(id, secret)| (*id, secret.signing())).collect();
-        coalition.mind().plan =
+        coalition.state().plan =
             Some(Plan { cluster: config.cluster.id, keys, seed, attacks: attacks.to_vec(), is_calm: false });
         coalition
     }
     /// Ends the attacks that give correct nodes endless work.
     pub fn calm(&self) {
-        let mut mind = self.mind();
-        mind.plan.iter_mut().for_each(|plan| plan.is_calm = true);
-        mind.groups.values_mut().flatten().for_each(Faulty::calm);
+        let mut state = self.state();
+        state.plan.iter_mut().for_each(|plan| plan.is_calm = true);
+        state.groups.values_mut().flatten().for_each(Faulty::calm);
     }
     fn of(first: Faulty) -> Coalition {
         let groups = [(GROUP_ONE, Some(first))].into_iter().collect();
         Coalition(Arc::new(Mutex::new(CoalitionState { groups, plan: None, delegated: Vec::new() })))
     }
-    fn mind(&self) -> MutexGuard<'_, CoalitionState> {
+    fn state(&self) -> MutexGuard<'_, CoalitionState> {
         lock(&self.0)
     }
 }
@@ -217,8 +223,8 @@ impl CoalitionState {
     fn faulty(&mut self, group: GroupId) -> Option<&mut Faulty> {
         self.groups.get_mut(&group)?.as_mut()
     }
-    /// Begins to attack a group, once this node knows its era.
-    fn meet(&mut self, id: GroupId, directory: Option<&Directory>) {
+    /// Sets up the attack on a group, once the directory lists the era that `id` names.
+    fn add_group(&mut self, id: GroupId, directory: Option<&Directory>) {
         if let Some((plan, directory)) =
             self.plan.as_ref().zip(directory).filter(|_| !self.groups.contains_key(&id))
             && let Some(group) = directory
@@ -264,42 +270,43 @@ impl CoalitionState {
 /// returned counter is 0 while the node is correct. Otherwise it is the position of the attack, counted from
 /// 1.
 pub fn watch(plan: &AttackPlan) -> std::io::Result<SharedCounter> {
-    let (turn, last) = (SharedCounter::default(), plan.attacks.len() as u64);
-    let mut begun = u64::from(!plan.waits);
-    turn.set(begun);
+    let (active_attack, last) = (SharedCounter::default(), plan.attacks.len() as u64);
+    let mut last_started = u64::from(!plan.waits);
+    active_attack.set(last_started);
     let mut signals = Signals::new([SIGUSR1, SIGUSR2])?;
-    let shared_turn = turn.clone();
+    let shared_attack = active_attack.clone();
     let obey = move || {
         for signal in signals.forever() {
             let begins = signal == SIGUSR1;
-            begun = if begins { (begun + 1).min(last) } else { begun };
-            shared_turn.set(if begins { begun } else { 0 });
+            last_started = if begins { (last_started + 1).min(last) } else { last_started };
+            shared_attack.set(if begins { last_started } else { 0 });
         }
     };
     std::thread::Builder::new().name("lies".into()).stack_size(128 * 1024).spawn(obey)?;
-    Ok(turn)
+    Ok(active_attack)
 }
 
 /// The maximum number of peer messages in one turn.
 const TURN_INPUTS_MAX: usize = 256;
 /// The maximum number of delayed messages. Further outgoing ones are sent at once.
-const HELD_MAX: usize = 1 << 14;
+const DELAYED_MAX: usize = 1 << 14;
 
-/// An intercepted ring to the peers: `said` has the sender's messages, and `outgoing` is the real ring.
-struct Way {
-    said: Consumer<Outgoing>,
+/// An intercepted ring to the peers: `intercepted` has the sender's messages, and `outgoing` is the real
+/// ring.
+struct TappedRing {
+    intercepted: Consumer<Outgoing>,
     outgoing: Producer<Outgoing>,
 }
 
-impl Way {
+impl TappedRing {
     /// Takes over the producer `outgoing`, and replaces it with the producer of a new ring.
-    fn tap(outgoing: &mut Producer<Outgoing>) -> Way {
-        let (ours, said) = ring(outgoing.capacity());
-        Way { said, outgoing: std::mem::replace(outgoing, ours) }
+    fn tap(outgoing: &mut Producer<Outgoing>) -> TappedRing {
+        let (ours, intercepted) = ring(outgoing.capacity());
+        TappedRing { intercepted, outgoing: std::mem::replace(outgoing, ours) }
     }
-    /// The next message to send, if there is space for it. Otherwise the store keeps it.
+    /// The next intercepted message, if the real ring has space. Otherwise the message stays queued.
     fn next(&mut self) -> Option<Outgoing> {
-        if self.outgoing.space() == 0 { None } else { self.said.pop() }
+        if self.outgoing.space() == 0 { None } else { self.intercepted.pop() }
     }
     fn send(&mut self, outgoing: Outgoing) {
         // Delivery is best effort by contract, also for a Byzantine node.
@@ -310,17 +317,19 @@ impl Way {
 /// Sits between a node's replica and store, and the rings that connect them with its peers.
 pub struct Interceptor {
     coalitions: Vec<Coalition>,
-    /// Selects the active coalition; see [`watch`].
-    turn: SharedCounter,
+    /// The position of the active coalition, counted from 1; 0 while the node is correct. See [`watch`].
+    active_attack: SharedCounter,
     me: NodeId,
+    /// The authenticated messages from the peers.
     opened: Consumer<Opened>,
+    /// The ring to the replica.
     inbound: Producer<Opened>,
     /// The delayed incoming messages, in order of their time.
-    late: VecDeque<(Instant, Opened)>,
-    /// The rings of the replica, and of the store, which reports its replies to peers.
-    ways: [Way; 2],
-    /// The delayed outgoing messages with their index in `ways`, in order of their time.
-    held: VecDeque<(Instant, usize, Outgoing)>,
+    delayed_incoming: VecDeque<(Instant, Opened)>,
+    /// The outgoing rings of the replica, and of the store, which reports its replies to peers.
+    taps: [TappedRing; 2],
+    /// The delayed outgoing messages with their index in `taps`, in order of their time.
+    delayed_outgoing: VecDeque<(Instant, usize, Outgoing)>,
     sends: Vec<Outbound>,
     faulty_actions: u64,
     directory: Option<Directory>,
@@ -332,23 +341,23 @@ impl Interceptor {
     pub fn between(
         me: NodeId,
         coalitions: Vec<Coalition>,
-        turn: SharedCounter,
+        active_attack: SharedCounter,
         opened: &mut Consumer<Opened>,
         [replica, store]: [&mut Producer<Outgoing>; 2],
     ) -> Interceptor {
         let (inbound, to_replica) = ring(replica.capacity());
         let opened = std::mem::replace(opened, to_replica);
-        let ways = [replica, store].map(Way::tap);
-        let (late, held, sends) = (VecDeque::new(), VecDeque::new(), Vec::new());
+        let taps = [replica, store].map(TappedRing::tap);
+        let (delayed_incoming, delayed_outgoing, sends) = (VecDeque::new(), VecDeque::new(), Vec::new());
         Interceptor {
             coalitions,
-            turn,
+            active_attack,
             me,
             opened,
             inbound,
-            late,
-            ways,
-            held,
+            delayed_incoming,
+            taps,
+            delayed_outgoing,
             sends,
             faulty_actions: 0,
             directory: None,
@@ -362,39 +371,39 @@ impl Interceptor {
 
     /// Returns the Byzantine behaviour that is currently active, if any.
     fn attackers(&self) -> Option<&Coalition> {
-        let turn = self.turn.get() as usize;
-        turn.checked_sub(1).and_then(|place| self.coalitions.get(place))
+        let active_attack = self.active_attack.get() as usize;
+        active_attack.checked_sub(1).and_then(|place| self.coalitions.get(place))
     }
     /// The coalition with which this node is attacking this group, if any.
     fn coalition(&self, group: GroupId) -> Option<Coalition> {
         let is_attacking = |coalition: &&Coalition| {
-            let mut mind = coalition.mind();
-            mind.meet(group, self.directory.as_ref());
-            mind.faulty(group).is_some_and(|faulty| faulty.corrupted().contains(self.me))
+            let mut state = coalition.state();
+            state.add_group(group, self.directory.as_ref());
+            state.faulty(group).is_some_and(|faulty| faulty.corrupted().contains(self.me))
         };
         self.attackers().filter(is_attacking).cloned()
     }
 
     /// Passes the peers' messages to the replica, unless an attack drops or delays them.
-    fn listen(&mut self, now: Instant) -> usize {
+    fn pass_incoming(&mut self, now: Instant) -> usize {
         let mut count = 0;
         while count < TURN_INPUTS_MAX && self.inbound.space() != 0 {
             count += 1;
-            if self.late.front().is_some_and(|(at, _)| *at <= now) {
-                let (_, opened) = self.late.pop_front().expect("it was there");
+            if self.delayed_incoming.front().is_some_and(|(at, _)| *at <= now) {
+                let (_, opened) = self.delayed_incoming.pop_front().expect("it was there");
                 assert!(self.inbound.push(opened).is_ok(), "there is room");
                 continue;
             }
             let Some(opened) = self.opened.pop() else { return count - 1 };
             let (group, coalition) = (opened.group, self.coalition(opened.group));
             let fate = coalition
-                .map_or(MessageFate::Pass, |coalition| coalition.mind().hears(now, self.me, &opened));
+                .map_or(MessageFate::Pass, |coalition| coalition.state().hears(now, self.me, &opened));
             self.faulty_actions += u64::from(fate != MessageFate::Pass);
             match fate {
                 MessageFate::Pass => assert!(self.inbound.push(opened).is_ok(), "there is room"),
                 // An attack delays all messages equally, so they stay in order.
-                MessageFate::Hold(after) if self.late.len() < HELD_MAX => {
-                    self.late.push_back((now.after(after), opened));
+                MessageFate::Hold(after) if self.delayed_incoming.len() < DELAYED_MAX => {
+                    self.delayed_incoming.push_back((now.after(after), opened));
                 }
                 MessageFate::Hold(_) | MessageFate::Lose => (),
             }
@@ -404,36 +413,40 @@ impl Interceptor {
     }
 
     /// Sends the messages of the replica and the store, as altered by the attacks.
-    fn speak(&mut self, now: Instant) -> usize {
+    fn pass_outgoing(&mut self, now: Instant) -> usize {
         let mut count = 0;
-        for way in 0..self.ways.len() {
-            while let Some(outgoing) = self.ways[way].next() {
+        for tap_index in 0..self.taps.len() {
+            while let Some(outgoing) = self.taps[tap_index].next() {
                 count += 1;
-                self.alter_and_send(now, way, outgoing);
+                self.alter_and_send(now, tap_index, outgoing);
             }
         }
-        while self.held.front().is_some_and(|(at, ..)| *at <= now) {
-            let (_, way, outgoing) = self.held.pop_front().expect("it was there");
-            self.ways[way].send(outgoing);
+        while self.delayed_outgoing.front().is_some_and(|(at, ..)| *at <= now) {
+            let (_, tap_index, outgoing) = self.delayed_outgoing.pop_front().expect("it was there");
+            self.taps[tap_index].send(outgoing);
             count += 1;
         }
         count
     }
 
-    fn alter_and_send(&mut self, now: Instant, way: usize, outgoing: Outgoing) {
+    fn alter_and_send(&mut self, now: Instant, tap_index: usize, outgoing: Outgoing) {
         let group = outgoing.group;
         let Some(coalition) = self.coalition(group) else {
             if let Some(attackers) = self.attackers() {
-                attackers.mind().overhears(now, self.me, &outgoing);
+                attackers.state().overhears(now, self.me, &outgoing);
             }
-            return self.ways[way].send(outgoing);
+            return self.taps[tap_index].send(outgoing);
         };
         let (from, mut sends) = (self.me, std::mem::take(&mut self.sends));
         let Outgoing { to, message, .. } = outgoing;
         let wanted = Outbound { from, to, message, after: Duration::ZERO };
-        coalition.mind().faulty(group).expect("the gang attacks it").instead(now, wanted.clone(), &mut sends);
+        coalition.state().faulty(group).expect("the gang attacks it").instead(
+            now,
+            wanted.clone(),
+            &mut sends,
+        );
         self.faulty_actions += u64::from(sends != [wanted]);
-        sends.drain(..).for_each(|send| self.say(now, (way, group), send));
+        sends.drain(..).for_each(|send| self.send_or_delay(now, (tap_index, group), send));
         self.sends = sends;
         self.send_unprompted(now, group);
     }
@@ -443,32 +456,35 @@ impl Interceptor {
     fn send_unprompted(&mut self, now: Instant, group: GroupId) {
         let mut sends = std::mem::take(&mut self.sends);
         if let Some(coalition) = self.coalition(group) {
-            let mut mind = coalition.mind();
-            if let Some(attackers) = mind.faulty(group).and_then(Faulty::reacting) {
+            let mut state = coalition.state();
+            if let Some(attackers) = state.faulty(group).and_then(Faulty::reacting) {
                 attackers.unasked(&mut sends);
             }
             sends.extend(
-                mind.delegated
+                state
+                    .delegated
                     .extract_if(.., |(id, send)| (*id, send.from) == (group, self.me))
                     .map(|(_, send)| send),
             );
         }
         self.faulty_actions += sends.len() as u64;
-        sends.drain(..).for_each(|send| self.say(now, (0, group), send));
+        sends.drain(..).for_each(|send| self.send_or_delay(now, (0, group), send));
         self.sends = sends;
     }
 
-    fn say(
+    /// Sends an attack's message now or after its delay. A message from another member of the coalition is
+    /// left for that member.
+    fn send_or_delay(
         &mut self,
         now: Instant,
-        (way, group): (usize, GroupId),
+        (tap_index, group): (usize, GroupId),
         Outbound { from, to, message, after }: Outbound,
     ) {
         if from != self.me {
             // Links are authenticated, so no node can send as another.
             if let Some(coalition) = self.coalition(group) {
-                let delegated = &mut coalition.mind().delegated;
-                if delegated.len() < HELD_MAX {
+                let delegated = &mut coalition.state().delegated;
+                if delegated.len() < DELAYED_MAX {
                     delegated.push((group, Outbound { from, to, message, after }));
                 }
             }
@@ -478,12 +494,12 @@ impl Interceptor {
             return;
         }
         let outgoing = Outgoing { to, group, message };
-        if after.is_zero() || HELD_MAX <= self.held.len() {
-            return self.ways[way].send(outgoing);
+        if after.is_zero() || DELAYED_MAX <= self.delayed_outgoing.len() {
+            return self.taps[tap_index].send(outgoing);
         }
         let at = now.after(after);
-        let place = self.held.partition_point(|(other, ..)| *other <= at);
-        self.held.insert(place, (at, way, outgoing));
+        let place = self.delayed_outgoing.partition_point(|(other, ..)| *other <= at);
+        self.delayed_outgoing.insert(place, (at, tap_index, outgoing));
     }
 }
 
@@ -513,12 +529,12 @@ impl<R: NodeAgent> Agent for ByzantineAgent<R> {
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
         let now = driver.now();
-        self.interceptor.listen(now) + self.replica.work(driver) + self.interceptor.speak(now)
+        self.interceptor.pass_incoming(now) + self.replica.work(driver) + self.interceptor.pass_outgoing(now)
     }
     fn deadline(&self) -> Option<Instant> {
-        let held = self.interceptor.held.front().map(|(at, ..)| *at);
-        let late = self.interceptor.late.front().map(|(at, _)| *at);
-        [held, late, self.replica.deadline()].into_iter().flatten().min()
+        let delayed_outgoing = self.interceptor.delayed_outgoing.front().map(|(at, ..)| *at);
+        let delayed_incoming = self.interceptor.delayed_incoming.front().map(|(at, _)| *at);
+        [delayed_outgoing, delayed_incoming, self.replica.deadline()].into_iter().flatten().min()
     }
     fn failure(&self) -> Option<String> {
         self.replica.failure()
@@ -546,7 +562,7 @@ mod tests {
 
     struct Rig {
         interceptor: Interceptor,
-        turn: SharedCounter,
+        active_attack: SharedCounter,
         open: Producer<Opened>,
         to_replica: Consumer<Opened>,
         from_replica: Producer<Outgoing>,
@@ -572,16 +588,16 @@ mod tests {
     fn rig_in(me: NodeId, coalition: Coalition) -> Rig {
         let ((open, mut to_replica), (mut from_replica, seal)) = (ring(8), ring(8));
         let (mut from_store, store_outgoing) = ring(8);
-        let turn = SharedCounter::default();
-        turn.set(1);
+        let active_attack = SharedCounter::default();
+        active_attack.set(1);
         let interceptor = Interceptor::between(
             me,
             vec![coalition],
-            turn.clone(),
+            active_attack.clone(),
             &mut to_replica,
             [&mut from_replica, &mut from_store],
         );
-        Rig { interceptor, turn, open, to_replica, from_replica, from_store, seal, store_outgoing }
+        Rig { interceptor, active_attack, open, to_replica, from_replica, from_store, seal, store_outgoing }
     }
     fn pre_prepare() -> Message {
         let (view, proposals) = (View(1), Vec::new());
@@ -598,16 +614,16 @@ mod tests {
         rig.open.push(Opened::assumed(NodeId(1), GROUP_ONE, prepare())).expect("room");
         let wanted = Outgoing { to: NodeId(1), group: GROUP_ONE, message: prepare() };
         rig.from_replica.push(wanted).expect("room");
-        assert_eq!(rig.interceptor.listen(Instant::ZERO), 1);
-        assert_eq!(rig.interceptor.speak(Instant::ZERO), 1);
+        assert_eq!(rig.interceptor.pass_incoming(Instant::ZERO), 1);
+        assert_eq!(rig.interceptor.pass_outgoing(Instant::ZERO), 1);
         assert_eq!(rig.to_replica.pop().map(|opened| opened.from), Some(NodeId(1)));
         assert_eq!((rig.seal.pop(), rig.interceptor.faulty_actions), (None, 1));
         // While no attack is active, the message passes unchanged.
-        rig.turn.set(0);
+        rig.active_attack.set(0);
         rig.from_replica
             .push(Outgoing { to: NodeId(1), group: GROUP_ONE, message: prepare() })
             .expect("room");
-        rig.interceptor.speak(Instant::ZERO);
+        rig.interceptor.pass_outgoing(Instant::ZERO);
         assert_eq!((rig.seal.pop().map(|o| o.message), rig.interceptor.faulty_actions), (Some(prepare()), 1));
     }
 
@@ -618,7 +634,7 @@ mod tests {
             let coalition = coalition(&[ME, other], 7, seed, &[Attack::TwoFaced]);
             let (mut hears, mut speaks) = (rig_in(ME, coalition.clone()), rig_in(other, coalition));
             hears.open.push(Opened::assumed(NodeId(1), GROUP_ONE, prepare())).expect("room");
-            hears.interceptor.listen(Instant::ZERO);
+            hears.interceptor.pass_incoming(Instant::ZERO);
             speaks.interceptor.send_unprompted(Instant::ZERO, GROUP_ONE);
             speaks.seal.pop().is_some()
         };
@@ -631,12 +647,12 @@ mod tests {
         let speaks = |seed| {
             let coalition = coalition(&[ME], 4, seed, &[Attack::TwoFaced]);
             let (mut correct, mut attacker) = (rig_in(NodeId(1), coalition.clone()), rig_in(ME, coalition));
-            let said = Outgoing { to: NodeId(3), group: GROUP_ONE, message: prepare() };
-            correct.from_replica.push(said.clone()).expect("room");
-            correct.interceptor.speak(Instant::ZERO);
+            let intercepted = Outgoing { to: NodeId(3), group: GROUP_ONE, message: prepare() };
+            correct.from_replica.push(intercepted.clone()).expect("room");
+            correct.interceptor.pass_outgoing(Instant::ZERO);
             assert_eq!(
                 (correct.seal.pop(), correct.seal.pop(), correct.interceptor.faulty_actions),
-                (Some(said), None, 0)
+                (Some(intercepted), None, 0)
             );
             attacker.interceptor.send_unprompted(Instant::ZERO, GROUP_ONE);
             attacker.seal.pop().is_some()
@@ -654,7 +670,7 @@ mod tests {
             let message = forward::Message::Replied(reply).into();
             rig.from_store.push(Outgoing { to: NodeId(64), group: GROUP_ONE, message }).expect("room");
         }
-        assert_eq!(rig.interceptor.speak(Instant::ZERO), 8);
+        assert_eq!(rig.interceptor.pass_outgoing(Instant::ZERO), 8);
         let mut delivered = 0;
         while let Some(Outgoing { to, message: Message::Forward(forward::Message::Replied(reply)), .. }) =
             rig.store_outgoing.pop()
@@ -679,7 +695,7 @@ mod tests {
             rig.open.push(Opened::assumed(node, GROUP_ONE, message)).expect("room");
         }
         let mut heard_at = |now| {
-            rig.interceptor.listen(now);
+            rig.interceptor.pass_incoming(now);
             std::iter::from_fn(|| rig.to_replica.pop().map(|opened| opened.from.0)).collect::<Vec<u8>>()
         };
         assert_eq!(heard_at(Instant::ZERO), [1]);
@@ -693,11 +709,11 @@ mod tests {
             let wanted = Outgoing { to: NodeId(1), group: GROUP_ONE, message };
             rig.from_replica.push(wanted).expect("room");
         }
-        assert_eq!(rig.interceptor.speak(Instant::ZERO), 2);
+        assert_eq!(rig.interceptor.pass_outgoing(Instant::ZERO), 2);
         assert_eq!(rig.seal.pop().map(|o| o.message), Some(prepare()), "only assignments are late");
-        let (at, ..) = *rig.interceptor.held.front().expect("it is held back");
+        let (at, ..) = *rig.interceptor.delayed_outgoing.front().expect("it is held back");
         assert!(Instant::ZERO < at);
-        rig.interceptor.speak(at);
+        rig.interceptor.pass_outgoing(at);
         assert_eq!(rig.seal.pop().map(|o| o.message), Some(pre_prepare()));
     }
 }

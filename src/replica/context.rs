@@ -18,7 +18,7 @@ use std::time::Duration;
 pub struct Context {
     /// The node's status.
     pub status: Arc<Status>,
-    /// The metrics that the cores publish.
+    /// The metrics that the data plane's threads publish.
     pub board: Arc<MetricsBoard>,
     /// Sends requests to the data plane.
     pub probe: Arc<dyn Probe>,

@@ -38,7 +38,7 @@ pub trait Probe: Send + Sync {
     fn ask(&self, ask: Ask, answer: Give<Answer>);
     /// Like `Ask::TransferLeader`, in any group.
     fn transfer_in(&self, _group: GroupId, _to: Option<NodeId>, _answer: Give<Answer>) {}
-    /// Hands a step of a move to the replica agent of a shard.
+    /// Hands a step in the move of a replica between nodes to the replica agent of a shard.
     fn advance_moves(&self, _shard: u8, _request: MoveRequest) {}
     /// Hands a question to the replica agent of a shard.
     fn question(&self, _shard: u8, _question: Question) {}

@@ -10,8 +10,8 @@ use quorate_store as store;
 /// The capacities of the rings between agents, and the size limits of what passes through them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sizes {
-    /// The capacity of a ring between two agents. It holds several turns' output, so a full ring means that
-    /// the consumer is behind.
+    /// The capacity of a ring between two agents. It holds the output of several passes of the event loop, so
+    /// a full ring means that the consumer is behind.
     pub ring_values: usize,
     /// The maximum number of requests that wait for the disk.
     pub disk_requests_max: usize,

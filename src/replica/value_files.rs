@@ -1,12 +1,18 @@
-//! The segments of a shard's long values on disk. All calls block.
+//! The files that hold a shard's long values. All calls block.
+//!
+//! Values are appended to numbered *segments*. Each has a file of values and an index file with one *row* per
+//! value:
 //!
 //! ```text
 //! N.values   value...
 //! N.index    (group u32 · digest 28 · length u32 · offset u32 · checksum 8)...
 //! ```
-//! A row of the index is written once its value is durable, and checkpoints refer only to values whose rows
-//! are durable. So startup reads just the index files, and skips any row that fails its checksum. The
-//! checksum covers the segment's number too.
+//!
+//! A row is written once its value is durable, and snapshots refer only to values whose rows are durable. So
+//! startup reads just the index files, and skips any row that fails its checksum. The checksum covers the
+//! segment's number too.
+//!
+//! A value is *live* while a key or a snapshot refers to it, and otherwise *dead*.
 
 use quorate_core::base::{Arrange, GroupId, SortedMap, SortedSet};
 use quorate_runtime::config::Resolved;
@@ -18,10 +24,11 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The bytes of a row before its checksum.
 const CHECKED_BYTES: usize = ROW_BYTES + 4;
 const STORED_ROW_BYTES: usize = CHECKED_BYTES + 8;
 const ROWS_HASHED_TOGETHER: usize = 256;
-/// Segments have at least this size, or that of the log's.
+/// The target size of a segment, unless the log's segments are smaller.
 const SEGMENT_BYTES: u64 = 16 << 20;
 const BLOCK_BYTES: u64 = 4096;
 /// An offline tool keeps at most this many bytes of a group's long values in memory.
@@ -169,7 +176,7 @@ pub fn paths(directory: &Path, segment: u32) -> [PathBuf; 2] {
 impl ValueFiles {
     fn new(directory: &Path, cache_bytes: u64, segment_bytes: u64) -> ValueFiles {
         let folder = Folder(directory.into());
-        // The key of the index is random, but nothing depends on the order of its entries.
+        // The hash key of the in-memory index is random, but nothing depends on the order of its entries.
         let secret = [0, 1].map(|half| RandomState::new().hash_one(half).to_le_bytes());
         let secret = *secret.as_flattened().first_chunk().expect("it has two halves");
         let values = Values::new(Box::new(folder.clone()), secret, cache_bytes, segment_bytes as u32);
@@ -195,8 +202,8 @@ impl ValueFiles {
         Ok(files)
     }
 
-    /// Syncs the index files, which a killed process may have left unsynced, because new checkpoints may
-    /// refer to their rows.
+    /// Syncs the index files, which a killed process may have left unsynced, because new snapshots may refer
+    /// to their rows.
     pub fn settle(&self) -> io::Result<()> {
         let paths = unless_missing(fs::list(&self.folder.0))?;
         let mut indexes = paths.iter().filter(|path| path.extension().is_some_and(|it| it == "index"));
@@ -274,8 +281,8 @@ impl ValueFiles {
         unlisted
     }
 
-    /// Appends such values to the newest segment, and returns how many it could. The others are damaged or
-    /// missing too.
+    /// Appends the values that `unlisted` has returned to the newest segment, which gives them new rows.
+    /// Returns how many it could. The others are damaged or missing too.
     pub(crate) fn relist(&self, unlisted: &[Location], groups: &[GroupId]) -> io::Result<usize> {
         let mut moved = 0;
         for at in unlisted {
@@ -306,8 +313,9 @@ impl ValueFiles {
         Ok(bytes)
     }
 
-    /// Frees the blocks of a segment's dead and moved values, without needing free space. Their rows are
-    /// erased first, or startup would find them.
+    /// Frees the blocks of a segment's dead and moved values by punching holes, which needs no free space.
+    /// Each run of such values first has its rows erased, or startup would find them. Then the whole blocks
+    /// between the kept values are freed.
     pub(crate) fn punch(&self, segment: u32) -> io::Result<()> {
         let path = self.folder.path(segment, "index");
         let index = unless_missing(fs::read(&path))?;
@@ -333,7 +341,8 @@ impl ValueFiles {
         index.sync_all()?;
         holes.retain(|(hole, _)| !hole.is_empty());
         let mut has_holes = false;
-        // The first hole is always punched, which shows whether the file system has made the old ones.
+        // Only new holes need punching. The first is punched in any case, to learn whether the file system
+        // supports holes, and so whether the old ones exist.
         for (hole, _) in holes.iter().take(1).chain(holes.iter().skip(1).filter(|(_, is_new)| *is_new)) {
             has_holes = quorate_runtime::io::host::punch_hole(&file, hole.start, hole.end - hole.start)?;
         }
@@ -349,7 +358,8 @@ impl ValueFiles {
         unless_missing(fs::sync_directory(&self.folder.0))
     }
 
-    /// Erases what is left of a segment whose readable values are durable elsewhere. The rows of the lost ones stay for the scrubber.
+    /// Erases what is left of a damaged segment whose readable values are durable elsewhere. The rows of the
+    /// lost values stay, so that the background scrub finds them.
     pub(crate) fn erase_remains(&self, segment: u32) -> io::Result<()> {
         unless_missing(fs::remove(&self.path(segment)))?;
         self.punch(segment)?;

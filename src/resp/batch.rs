@@ -1,9 +1,12 @@
-//! The encoding of commands on their way from a front end through the log to every store. A command is
-//! encoded once, while the client's bytes are still in the CPU cache, and is read in place from then on.
+//! The encoding of commands on their way from a front end (a thread that serves client connections) through
+//! the log to every store. A command is encoded once, while the client's bytes are still in the CPU cache,
+//! and is read in place from then on.
 //!
 //! Layout of a command, little endian, no padding: op `u8`, flags `u8`, number of arguments `u16`, length of
 //! what follows `u32`, then for each argument its length `u32` and its bytes. The arguments do not include
 //! the command's name. A command with more than 65,535 arguments has `FLAG_WIDE`, and its reader counts them.
+//!
+//! A store's *accounted* size is the number of bytes that it counts against its memory limit.
 
 use super::Op;
 use quorate_core::base::level;
@@ -178,7 +181,7 @@ impl<'a> Command<'a> {
             Op::Xgroup if !creates(self.args()) => 0,
             // A sorted set stores each member twice, and a stream each consumer's name.
             Op::Zadd | Op::Zincrby | Op::Xgroup => growth + self.args.len() as u64,
-            Op::Hsetex => growth + 2 * self.bytes_beside_values(),
+            Op::Hsetex => growth + 2 * self.non_value_bytes(),
             Op::Incrbyfloat | Op::Hincrbyfloat => growth + FLOAT_BYTES_MAX as u64,
             _ => growth,
         }
@@ -186,7 +189,7 @@ impl<'a> Command<'a> {
     /// The total length of the arguments that are not values. `growth` counts it twice more, because a
     /// field's expiry time stores the field's name twice more.
     #[inline(never)]
-    fn bytes_beside_values(&self) -> u64 {
+    fn non_value_bytes(&self) -> u64 {
         let others = super::blob::mark_values(self.op, self.args()).filter(|(_, is_value)| !is_value);
         others.map(|(arg, _)| arg.len() as u64).sum()
     }

@@ -1,5 +1,7 @@
 //! The encoding of large values in records, batches and replies. A large value is stored in chunks, and a
-//! *reference* lists them. A *window* is a byte range of such a value. Little endian, no padding.
+//! *reference* lists them. A *window* is a byte range of such a value. An *upload* carries a large command
+//! through the log in chunks, before `STAGED` runs it. A front end is a thread that serves client
+//! connections. Little endian, no padding.
 //!
 //! ```text
 //! reference   MAGIC · (chunk id u64 · length u32)...                  the value is the first `length` bytes of each chunk, in order
@@ -22,7 +24,8 @@ use std::ops::Range;
 
 /// The size of a full chunk.
 pub const CHUNK_BYTES: usize = 64 * KIB;
-/// Marks a reference. It begins with a float32 NaN, so that no vector of a model begins like this.
+/// Marks a reference. It begins with a float32 NaN, because a model's vectors are finite and so can never be
+/// mistaken for a reference.
 const MAGIC: &[u8; MAGIC_BYTES] = b"\xff\xff\xff\xffblob\x6d\x19\xb2\x84\x0e\xf3\x57\xa8";
 pub const MAGIC_BYTES: usize = 16;
 const PART_BYTES: usize = 12;
@@ -40,8 +43,8 @@ pub const UPLOAD_LOST: &str = "TRYAGAIN a part of this large command was lost, o
 /// The front end that makes an upload chooses its id.
 pub type UploadId = [u8; 24];
 
-/// Whether the argument at `index` is a value, which may be large. `previous` is the argument before it. Only [`mark_values`] finds those
-/// of `HSETEX`.
+/// Whether the argument at `index` is a value, which may be large. `previous` is the argument before it. The
+/// values of `HSETEX` are not recognized here, but only by [`mark_values`].
 #[inline]
 pub fn is_value(op: Op, index: usize, previous: &[u8]) -> bool {
     use Op::*;

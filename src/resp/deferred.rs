@@ -1,5 +1,6 @@
 //! The encoding of a queued write in a batch, and of its result. A node that cannot reach a group's quorum
-//! can keep a client's write in a local queue, and submits it later as `DEFERRED`.
+//! can keep a client's write in a local queue, and submits it later as `DEFERRED`. `DeferredHeader` explains
+//! the fields, and a `SCOPE` holds a user's access rules.
 //!
 //! ```text
 //! DEFERRED   [queue u64 · sequence u64 · min pending u64 · quota u64 · version u64 · condition u8 · origin u32, if any] [the command · its user's SCOPE, if any]

@@ -78,6 +78,7 @@ pub struct RelayHeader {
     pub group: GroupId,
     pub slot: Slot,
     pub part: u32,
+    /// The timestamp of the entry.
     pub timestamp: Stamp,
 }
 
@@ -117,6 +118,7 @@ pub struct Event<'a> {
 pub struct Events {
     /// The classes that are recorded. The front ends change it.
     wanted: SharedCounter,
+    /// Each event's class, and the ranges of its subject and its body in `bytes`.
     items: Vec<(Class, Range<usize>, Range<usize>)>,
     bytes: Vec<u8>,
     has_lost: bool,

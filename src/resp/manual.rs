@@ -62,7 +62,7 @@ static DIFFERENT: &[(&str, &str)] = &[
 ];
 
 /// The commands that Redis does not have, apart from the `MODEL.*` commands.
-const OWN: &str = "conflict.list conflict.resolve ifversion keyversion once receipt";
+const QUORATE_ONLY: &str = "conflict.list conflict.resolve ifversion keyversion once receipt";
 
 fn table(heading: &str, rows: impl Iterator<Item = (String, &'static str)>) -> String {
     let mut merged = SortedMap::<String, Vec<String>>::new();
@@ -86,7 +86,8 @@ pub fn page() -> String {
         let absent = Some(absent_subcommands(name)).filter(|names| !names.is_empty());
         Vec::from_iter(notes.chain(absent.map(|names| format!("No `{}`.", names.to_uppercase())))).join(" ")
     };
-    let shared = COMMANDS.iter().filter(|it| it.group != Group::Model && !lists(OWN, it.name.as_bytes()));
+    let shared =
+        COMMANDS.iter().filter(|it| it.group != Group::Model && !lists(QUORATE_ONLY, it.name.as_bytes()));
     let same = shared
         .clone()
         .filter(|it| difference(it.name).is_empty())

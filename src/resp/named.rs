@@ -19,13 +19,16 @@ use quorate_core::base::{Stamp, level};
 use siphasher::sip::SipHasher13;
 
 pub const CLIENT_ID_BYTES_MAX: usize = 64;
-/// How far the time in a client id may be ahead of the log's time. Once a client's record is evicted, unknown
-/// clients with an id that is no newer are refused, so an id from the future would lock out new clients.
+/// How far the time in a client id may be ahead of the log's time. After a group has evicted a client's
+/// record, it refuses every unknown client whose id is no newer than the evicted one. Evicting an id from the
+/// future would therefore lock out new clients.
 pub const AHEAD_MS_MAX: u64 = 60 * 1000;
 const FIXED_BYTES: usize = 18;
 pub const NAME_BYTES_MAX: usize = FIXED_BYTES + CLIENT_ID_BYTES_MAX;
 
+/// The top two bits of an extended quota field.
 const EXTENDED: u64 = 0b10 << 62;
+/// The bit of an extended quota field that marks a probe, which only asks whether the named command has run.
 const IS_PROBE: u64 = 1 << 61;
 const QUOTA_BITS: u32 = 30;
 /// The largest quota that the extended field holds. A larger quota would give the clients' records no more
@@ -55,6 +58,7 @@ impl Owner {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClientId<'a> {
     pub bytes: &'a [u8],
+    /// The time in the id.
     pub created: Stamp,
 }
 
@@ -74,6 +78,7 @@ pub fn decimal(text: &[u8]) -> Option<u64> {
 /// The first argument of a `ONCE`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Name<'a> {
+    /// The command that the `ONCE` wraps.
     pub op: Op,
     /// The front end found that the command could exceed the group's quota. The store may then only repeat a
     /// recorded reply.
@@ -90,12 +95,14 @@ impl<'a> Name<'a> {
         Name { quota: EXTENDED | u64::from(owner.0) << QUOTA_BITS | self.quota.min(QUOTA_MAX), ..self }
     }
     /// Turns a name that has an owner into a probe, which only asks whether the named command has run. A
-    /// probe wraps an `EXEC`. Its first step is a literal with the error to return if the command has not
-    /// run, and the other steps are reads of the keys that the group must own.
+    /// probe wraps an `EXEC`. The first step of that transaction is a `LITERAL` with the error to return if
+    /// the command has not run. The other steps read the command's keys, so that the group checks that it
+    /// owns them.
     pub fn into_probe(self) -> Name<'a> {
         Name { op: Op::Exec, is_full: true, quota: self.quota | IS_PROBE, ..self }
     }
 
+    /// The quota field, if it is extended and the feature level understands that.
     fn extension(&self, level: u64) -> Option<u64> {
         (level::ATOMICITY <= level && self.quota >> 62 == EXTENDED >> 62).then_some(self.quota)
     }
@@ -105,6 +112,7 @@ impl<'a> Name<'a> {
     pub fn is_probe(&self, level: u64) -> bool {
         self.extension(level).is_some_and(|bits| bits & IS_PROBE != 0)
     }
+    /// The memory quota without the extension's bits, as read at this feature level.
     pub fn quota_at(&self, level: u64) -> u64 {
         self.extension(level).map_or(self.quota, |bits| bits & QUOTA_MAX)
     }

@@ -44,6 +44,8 @@ pub fn describe(batch: &[u8], argument_bytes_max: usize) -> Vec<String> {
     lines(batch, argument_bytes_max, true)
 }
 
+/// Like `describe`. The commands inside an `EXEC` or a `DEFERRED` are expanded only if `is_outer`, which
+/// bounds the recursion.
 fn lines(batch: &[u8], bytes_max: usize, is_outer: bool) -> Vec<String> {
     let line = |frame: super::batch::Frame<'_>| match frame.command() {
         Some(command) => line(&command, bytes_max, is_outer),

@@ -61,6 +61,7 @@ pub(crate) static ABSENT: [(&str, &str); 8] = [
     ("", "hotkeys lolwut trimslots"),
 ];
 
+/// Whether the space-separated list `names` has `name`, ignoring case.
 pub(crate) fn lists(names: &str, name: &[u8]) -> bool {
     names.split(' ').any(|known| known.as_bytes().eq_ignore_ascii_case(name))
 }

@@ -14,8 +14,9 @@
 use crate::Op;
 
 /// Marks an `EXEC` as one group's share of a transaction across partitions, built by a coordinator. Other
-/// groups run the rest of the transaction, so this group may not abort it. On the command of a program (see
-/// `coordination`), the flag says that the steps are tentative. It has an effect from feature level 6 on.
+/// groups run the rest of the transaction, so this group may not abort it. On a command that a coordinator
+/// runs in several steps (a "program" in `coordination`), the flag says that the steps' writes take effect
+/// only with the commit. It has an effect from feature level 6 on.
 pub const FLAG_SHARE: u8 = 4;
 
 /// The error of a command that has had no effect because of `cause`.
@@ -75,6 +76,7 @@ impl Ticket {
         bytes[Ticket::BYTES..].copy_from_slice(&previous.to_le_bytes());
         bytes
     }
+    /// Reads what `encode_after` has written: the ticket and the previous token.
     pub fn decode_after(bytes: &[u8]) -> Option<(Ticket, u64)> {
         let (ticket, previous) = bytes.split_last_chunk()?;
         Some((Ticket::decode(ticket)?, u64::from_le_bytes(*previous)))

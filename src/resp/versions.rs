@@ -7,6 +7,7 @@ pub const NAME_BYTES_MAX: usize = 128;
 /// of its writer, so this also bounds the heads, and the parents that a merge needs.
 pub const WRITERS_MAX: usize = 256;
 pub const DATA_BYTES_MAX: usize = 64 << 10;
+/// The most versions that one `VERSION.LIST` returns.
 pub const LISTED_MAX: usize = 1000;
 /// The most bytes that a version stores besides its arguments: its version vector, the parents of a merge,
 /// and the fields of a new history.

@@ -1,9 +1,11 @@
 //! [`Notice`]: tells the node of every replica, in log order, which clients wait in a blocking pop. Notices affect only the timing of wake-ups.
 //!
+//! A blocked client's front end (the thread that serves its connection) submits the pop again and again. Each
+//! *attempt* is wrapped in `ONCE`, which gives it a client id and a sequence number.
+//!
 //! A notice is the body of a `Class::Relayed` event whose subject is [`NOTICE_HEADER`]. The store makes one
-//! each time a blocked client attempts its pop. A front end sends one with `RELAY` when its client gives up,
-//! and every `RENEW_MS` while the client waits. Older releases ignore notices, because the header names group
-//! 0, which does not exist.
+//! for each attempt. A front end sends one with `RELAY` when its client gives up, and every `RENEW_MS` while
+//! the client waits. Older releases ignore notices, because the header names group 0, which does not exist.
 //!
 //! ```text
 //! notice   connection u64 · status u8 · takes many u8 · kind u64 · (key hash u64 · is ready u8)...
@@ -81,6 +83,7 @@ pub fn connection_of(name: &Name<'_>) -> Option<u64> {
         .then(|| hash(text))
 }
 
+/// Whether a blocked client still waits after an attempt. With `Done` it does not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Status {
     /// The attempt has found nothing.
@@ -93,10 +96,12 @@ pub enum Status {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Notice {
+    /// The blocked connection, as `connection_of` identifies it.
     pub connection: u64,
     pub status: Status,
     /// Whether the command may take more than one element.
     pub takes_many: bool,
+    /// The kind of queue that the client waits for: `LIST`, `SORTED_SET` or a consumer group.
     pub kind: u64,
     /// The hash of each awaited key, and whether it has something for a further attempt. Empty in a `RELAY`.
     pub keys: Vec<(u64, bool)>,

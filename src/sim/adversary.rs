@@ -57,6 +57,7 @@ pub(crate) struct LeaderDelayer {
     term: Term,
     /// A bit mask of the nodes that still get that leader's messages on time.
     hears: u64,
+    /// When the delayed messages are released.
     until: Instant,
 }
 

@@ -1,6 +1,9 @@
 //! Counts the situations that a sweep (a series of seeded runs) has reached. An invariant that always holds
 //! proves nothing about a situation that never occurred, so a sweep must reach each of them. Antithesis and
 //! FoundationDB call these "sometimes assertions".
+//!
+//! At simulator level 1 only the protocol and replica logic is real. At level 2, whole nodes run on simulated
+//! I/O.
 
 use super::network::Break;
 use super::options::{Options, ProtocolName, SimLevel};
@@ -34,7 +37,7 @@ reached! {
     Cut = "entries cut";
     /// An entry was committed by a leader of a later term than its own.
     OlderTerm = "entry of an older term committed";
-    /// A follower refused an append that did not fit.
+    /// A follower refused an append that did not match its log.
     Conflict = "append refused";
     /// A leader fetched old entries from its disk.
     Fetched = "old entries fetched";
@@ -42,7 +45,7 @@ reached! {
     Installed = "snapshot installed";
     /// A retried batch was logged twice and took effect once.
     Duplicate = "duplicate batch filtered";
-    /// A batch was logged before an earlier batch of its origin.
+    /// A batch was logged before an earlier batch of the same front end, and had no effect.
     Gap = "batch before its turn filtered";
     /// A write was answered.
     Written = "write answered";
@@ -90,16 +93,17 @@ reached! {
     Overflow = "link full";
     /// A message was held back on purpose.
     Held = "message held back";
-    /// A corrupted node sent or withheld a message, unlike a correct node. This and the next two need a
-    /// Byzantine-tolerant protocol.
+    /// A corrupted node deviated from the protocol, by sending or withholding a message. This and the next
+    /// two need a Byzantine-tolerant protocol.
     FaultyAction = "lie";
     /// A correct node accused a Byzantine node.
     Accused = "liar accused";
     /// A correct node has proof against a Byzantine node.
     ProvenFault = "liar convicted";
-    /// While healing, a side without a majority ended all its requests instead of leaving them open.
+    /// In the healing phase at the end of a run, a side without a majority failed all its requests instead of
+    /// leaving them open.
     RightToWait = "minority ends what it cannot do";
-    /// While healing, a side with a majority made progress without the rest.
+    /// In the healing phase, a side with a majority made progress without the rest.
     CoreProgress = "majority makes progress alone";
     /// A Paxos acceptor rejected a ballot.
     BallotRejected = "ballot rejected";
@@ -149,7 +153,7 @@ reached! {
     GenerationVotes = "later holder of a position voted";
     /// A witness stored an entry.
     WitnessFed = "witness held entries";
-    /// A witness reported that it is at its limit.
+    /// A witness reported that it cannot store more entries.
     WitnessFull = "witness at its limit";
     /// A witness led, and handed over.
     WitnessLed = "witness handed over";
@@ -275,6 +279,7 @@ const OF_LEVEL_TWO: &[Reached] = {
         VerifiedAhead,
     ]
 };
+/// The situations of a sweep with `--operations`, in which members, protocols and keys change.
 const OF_OPERATIONS: &[Reached] = {
     use Reached::*;
     &[

@@ -1,13 +1,14 @@
 //! The deterministic simulator: real shards and protocol cores, with a network, disks and clocks driven by a
 //! seed. A run is a function of its seed, so every failure can be reproduced.
 //!
-//! - [`World`]: many nodes under random faults, then healed. Its checkers are in `check`, one file per
+//! - [`World`]: many nodes under random faults, which then end. Its checkers are in `check`, one file per
 //!   property.
 //! - [`byzantine`]: the behaviour of Byzantine replicas.
 //! - [`asynchronous`]: the adversarial scheduler and the Byzantine replicas of HoneyBadgerBFT.
 //! - [`twins`]: two replicas with one identity, in hundreds of thousands of short scenarios.
 //! - [`capacity`]: the planner, which predicts throughput and latency from a cost model.
-//! - [`full`]: whole nodes with their operator. [`operations`], [`reads`], [`regions`], [`restores`] and [`eventual`] are directed scenarios on them.
+//! - [`full`]: whole nodes with their operator. [`operations`], [`reads`], [`regions`], [`restores`] and
+//!   [`eventual`] are scripted scenarios on them.
 //! - [`Script`]: the scenario language, in which every step is explicit.
 //! - [`Swarm`]: the faults and limits that a seed selects.
 //! - [`history`]: checks that what clients saw, here or on a real cluster, is linearizable.

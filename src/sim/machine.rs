@@ -28,7 +28,7 @@ pub struct Machine {
     pub members: Members,
 }
 
-/// Marks the start of the members in a saved state. It takes the place of a key.
+/// In a saved state, this value stands in place of a key, and marks the start of the membership.
 const MEMBERS: u64 = u64::MAX;
 
 impl Machine {
@@ -43,6 +43,8 @@ impl Machine {
         verdict
     }
 
+    /// Applies a batch: a reconfiguration request of the operator, or a write to the key that the body's
+    /// first byte names. A duplicate or out-of-order batch has no effect.
     fn batch(&mut self, entry: &Entry) -> Verdict {
         if entry.origin.node == OPERATOR {
             let is_accepted = self.members.reconfigure(entry.slot, entry.body.bytes());

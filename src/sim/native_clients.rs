@@ -73,6 +73,7 @@ struct Replica {
 /// The history of both clients' answers, against which each new answer is checked.
 #[derive(Default)]
 struct History {
+    /// The number of increments that were issued.
     issued: u64,
     /// The highest number that an answer to an increment or to a read has shown.
     shown: u64,
@@ -80,6 +81,7 @@ struct History {
     written: SortedMap<u64, u64>,
     /// The value of `shown` when each open read began, by its id.
     reads: SortedMap<u64, u64>,
+    /// The id of the newest read.
     last_read: u64,
     summary: RunSummary,
 }
@@ -101,6 +103,7 @@ struct World {
     log: Vec<Entry>,
     /// The messages in flight, in no order.
     network: Vec<(NodeId, Outgoing)>,
+    /// Whether the faults have ended.
     is_healing: bool,
     history: History,
 }
@@ -133,6 +136,7 @@ fn member(id: NodeId) -> Member {
     Member::modelled(id, key(id).public())
 }
 
+/// Creates a correct replica, which may be slow. `first` is the initial membership.
 fn replica(id: NodeId, first: NodeSet, prng: &mut Prng) -> Replica {
     let options = store::Options { group: GROUP_ONE, key: HashKey::derive(&[1]), bucket_bits: 4 };
     let (to_clients, out) = ring(1024);
@@ -278,21 +282,22 @@ impl World {
         let now = self.epochs.last().expect("there is a first");
         let mut next = now.membership.clone();
         let quorum = quorum_of(&next);
-        let (comes, goes) = [(true, true), (true, false), (false, true)][self.prng.below(3) as usize];
+        let (adds_member, removes_member) =
+            [(true, true), (true, false), (false, true)][self.prng.below(3) as usize];
         let leaver = next.members[self.prng.below(quorum.n() as u64) as usize].id;
-        if !comes && Quorum::new(quorum.n() - 1, quorum.f()).is_none() {
+        if !adds_member && Quorum::new(quorum.n() - 1, quorum.f()).is_none() {
             return;
         }
         self.changes_left -= 1;
         next.epoch += 1;
-        if goes {
+        if removes_member {
             next.members.retain(|member| member.id != leaver);
             next.retired.insert(leaver);
         }
-        if comes {
+        if adds_member {
             let first = self.epochs[0].membership.nodes();
             let mut newcomer = replica(NodeId(self.replicas.len() as u8 + 1), first, &mut self.prng);
-            let was_byzantine = goes && self.replicas[usize::from(leaver.0) - 1].is_byzantine;
+            let was_byzantine = removes_member && self.replicas[usize::from(leaver.0) - 1].is_byzantine;
             newcomer.is_byzantine = was_byzantine && self.prng.chance(1, 2);
             next.members.push(member(newcomer.id));
             self.replicas.push(newcomer);
@@ -353,9 +358,9 @@ impl World {
     fn send_certificates(&mut self, at: usize, client: NodeId, view: View) {
         let applied = self.replicas[at].store.applied();
         let later = (1..self.epochs.len()).filter(|epoch| view.epoch() < *epoch as u64);
-        let come_to = later.filter(|epoch| self.epochs[*epoch].since <= applied);
+        let reached_epochs = later.filter(|epoch| self.epochs[*epoch].since <= applied);
         let certificates: Vec<EpochCertificate> =
-            come_to.map_while(|epoch| self.certificate(epoch)).collect();
+            reached_epochs.map_while(|epoch| self.certificate(epoch)).collect();
         for certificate in certificates {
             let message = pbft::Message::EpochCertificate(certificate).into();
             let outgoing = Outgoing { to: client, group: GROUP_ONE, message };
@@ -434,6 +439,8 @@ impl World {
     }
 }
 
+/// Returns the reply with half of `shown`, the highest value that clients have seen, in place of the true
+/// value.
 fn falsify(reply: &Reply, shown: u64) -> Reply {
     let text = (shown / 2).to_string();
     let is_write = reply.body.bytes().first() == Some(&b':');
@@ -443,6 +450,8 @@ fn falsify(reply: &Reply, shown: u64) -> Reply {
 }
 
 impl History {
+    /// Checks an answer. The results of increments must rise with their sequence numbers. A read must show at
+    /// least what was shown before it began, and at most the number of increments.
     fn check_answer(&mut self, answer: Answer) -> Result<(), String> {
         match answer {
             Answer::Write { sequence, replies, .. } => {

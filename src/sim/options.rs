@@ -1,4 +1,5 @@
 //! The options of a simulated run: its length, its protocol and its faults. The seed decides everything else.
+//! "Level" means the simulator level here ([`SimLevel`]).
 
 use quorate_consensus::{Capabilities, ProtocolKind};
 use quorate_core::base::canary::Canary;
@@ -73,8 +74,8 @@ faults! {
     Drain = "drain";
     /// As many nodes are Byzantine as the protocol tolerates. Byzantine-tolerant protocols only.
     Byzantine = "liars";
-    /// The operator changes members and keys. Byzantine-tolerant protocols at level 1 only, and the others
-    /// only with `Options::members`.
+    /// The operator changes members and keys. A Byzantine-tolerant protocol needs level 1 for this, and any
+    /// other protocol needs `Options::members`.
     Reconfigure = "reconfigure";
     /// A client authenticates its batches with MACs that are valid for only some nodes. PBFT at level 1 only.
     BigMac = "big-mac";

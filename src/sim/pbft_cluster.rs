@@ -44,12 +44,16 @@ pub struct SimReplica {
     pub mail: Vec<Envelope>,
     pub machine: Machine,
     setup: Setup,
+    /// The outbox that the core fills.
     out: Outbox,
+    /// The durable log records.
     disk: Vec<Record>,
+    /// The slot, timestamp and bytes of each kept snapshot, oldest first.
     snapshots: VecDeque<(Slot, Stamp, Bytes)>,
-    /// Messages that wait until their log records are durable.
-    held: Vec<(Ticket, Target, Message)>,
-    /// Records that are not durable yet. See `writes_wait`.
+    /// Messages that wait until their log records are durable, each with the ticket (running number) of the
+    /// record that it waits for.
+    awaiting_durability: Vec<(Ticket, Target, Message)>,
+    /// Records that are not durable yet. They stay here only if `writes_wait` is set.
     writes: Vec<Record>,
     /// Whether writes become durable only at `finish_writes`.
     pub writes_wait: bool,
@@ -59,7 +63,8 @@ pub struct SimReplica {
     pub state_bytes: u64,
 }
 
-/// The setup of the replica `me` in a group of `nodes` replicas.
+/// The setup of the replica `me` in a group of `nodes` replicas. `boot` is its incarnation, which rises with
+/// each restart.
 pub fn setup(me: NodeId, nodes: usize, boot: u64, options: &Options) -> Setup {
     let members: NodeSet = (1..=nodes as u8).map(NodeId).collect();
     let (options, keys) = (options.clone(), keys(me, nodes));
@@ -82,7 +87,7 @@ impl SimReplica {
             out,
             disk: Vec::new(),
             snapshots: VecDeque::new(),
-            held: Vec::new(),
+            awaiting_durability: Vec::new(),
             writes: Vec::new(),
             writes_wait: false,
             snapshots_wait: false,
@@ -127,7 +132,7 @@ impl SimReplica {
         self.out = Outbox::default();
         self.out.enter(self.setup.group);
         self.history.retain(|entry| entry.slot <= slot);
-        (self.held, self.writes, self.mail) = Default::default();
+        (self.awaiting_durability, self.writes, self.mail) = Default::default();
         self.settle(now);
     }
 
@@ -178,8 +183,8 @@ impl SimReplica {
     pub fn finish_first_writes(&mut self, now: Instant, count: usize) {
         self.disk.extend(self.writes.drain(..count));
         let ticket = self.durable();
-        let free = self.held.partition_point(|(after, ..)| *after <= ticket);
-        for (_, to, message) in self.held.drain(..free).collect::<Vec<_>>() {
+        let free = self.awaiting_durability.partition_point(|(after, ..)| *after <= ticket);
+        for (_, to, message) in self.awaiting_durability.drain(..free).collect::<Vec<_>>() {
             self.post(to, message);
         }
         self.core.step(now, Input::Durable { ticket }, &mut self.out);
@@ -196,6 +201,7 @@ impl SimReplica {
         batch
     }
 
+    /// Ends the core's turn, and carries out its requests, until they cause no further input.
     fn settle(&mut self, now: Instant) {
         loop {
             self.core.settle(now, &mut self.out);
@@ -218,7 +224,7 @@ impl SimReplica {
         for send in std::mem::take(&mut self.out.sends) {
             let Any::Pbft(message) = send.message else { panic!("a core speaks its own protocol") };
             match send.after.filter(|ticket| durable < *ticket) {
-                Some(ticket) => self.held.push((ticket, send.to, message)),
+                Some(ticket) => self.awaiting_durability.push((ticket, send.to, message)),
                 None => self.post(send.to, message),
             }
         }
@@ -232,10 +238,12 @@ impl SimReplica {
         again
     }
 
+    /// The ticket of the newest durable record.
     fn durable(&self) -> Ticket {
         Ticket(self.out.last_ticket().0 - self.writes.len() as u64)
     }
 
+    /// Queues a message for each of its receivers.
     fn post(&mut self, to: Target, message: Message) {
         let me = self.id();
         match to {
@@ -248,6 +256,8 @@ impl SimReplica {
         }
     }
 
+    /// Applies the committed entries, and computes the digests and snapshots that the core has requested.
+    /// Returns whether that has given the core new input.
     fn execute(&mut self, now: Instant) -> bool {
         let commits = std::mem::take(&mut self.out.commits);
         let mut digests = std::mem::take(&mut self.out.digests).into_iter().peekable();
@@ -284,6 +294,7 @@ impl SimReplica {
         again || has_applied
     }
 
+    /// Stores a snapshot, and drops the oldest beyond the limit.
     fn keep(&mut self, slot: Slot, bytes: Bytes) {
         self.snapshots.push_back((slot, self.machine.id(GROUP_ONE).stamp, bytes));
         if SNAPSHOTS_MAX < self.snapshots.len() {
@@ -315,6 +326,7 @@ pub struct Table {
     pub replicas: Vec<SimReplica>,
     /// The time of all replicas.
     pub now: Instant,
+    /// The messages in flight, each with the index of its sender.
     post: VecDeque<(usize, Envelope)>,
 }
 
@@ -399,6 +411,7 @@ impl Table {
         self.post.clear();
     }
 
+    /// Moves the messages that the replicas have sent into the queue.
     fn collect(&mut self) {
         for (at, replica) in self.replicas.iter_mut().enumerate() {
             self.post.extend(replica.mail.drain(..).map(|envelope| (at, envelope)));

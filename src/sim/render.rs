@@ -1,4 +1,8 @@
 //! Formats messages, records and answers as single lines, for scenario files and for the traces of runs.
+//!
+//! Some labels differ from the names in the code: "floor" is a compaction point or the lowest pending
+//! sequence number, "boot" an incarnation, "piece" a snapshot chunk, "outline" a snapshot's manifest,
+//! "charter" an epoch certificate, "succession" a vote for one, and "spoilt" an invalid MAC.
 
 mod honeybadger;
 mod paxos;
@@ -22,8 +26,8 @@ pub fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// Formats an entry as its term and its commands. If the commands are not text, shows their origin and
-/// sequence number instead.
+/// Formats an entry as its term and its commands. If the commands are not text, shows the submitting front
+/// end (the origin) and its sequence number instead.
 pub fn entry_text(entry: &Entry) -> String {
     let Entry { term, origin, sequence, .. } = entry;
     match std::str::from_utf8(entry.body.bytes()) {

@@ -56,15 +56,18 @@ pub struct Script {
     mail: SortedMap<(usize, usize), Vec<Message>>,
     /// Each node's side of the network split. During `run`, no message passes between sides.
     sides: Vec<usize>,
-    /// For each node, the last sequence number of a write. `reads` has the last read id, and `answered` the
-    /// numbers of answered writes and reads.
+    /// For each node, the sequence number of its last write.
     sequence: Vec<u64>,
+    /// For each node, the id of its last read.
     reads: Vec<u64>,
+    /// For each node, the numbers of answered writes and reads.
     answered: Vec<(u64, u64)>,
     /// The role and term of each node at its last check.
     reported: Vec<(Role, u64)>,
     checks: Checks,
+    /// Whether a `run` command is in progress. Single deliveries are then not printed.
     is_running: bool,
+    /// The transcript so far.
     text: String,
 }
 
@@ -178,10 +181,12 @@ impl Script {
         }
     }
 
+    /// Appends an indented line to the transcript.
     fn say(&mut self, what: std::fmt::Arguments<'_>) {
         writeln!(self.text, "  {what}").expect("strings grow");
     }
 
+    /// Applies `act` to a running node, and ends the node's turn.
     fn touch(&mut self, node: usize, act: impl FnOnce(&mut Host, Instant)) {
         assert!(self.hosts[node].is_up, "node {} is down", node + 1);
         act(&mut self.hosts[node], self.clocks[node]);
@@ -233,7 +238,8 @@ impl Script {
             }
         }
         let next = now.change_to(target);
-        // A canary skips the joint configuration. It must be caught by the harm that it does.
+        // Also tell the checker to accept the target membership without its joint phase. A canary (an
+        // injected bug) skips that phase, and must be caught by the harm that it does.
         self.checks.reconfiguration(Membership { epoch: next.epoch, ..next.target() });
         let (batch, timestamp) = (self.checks.reconfiguration(next), self.timestamp(node));
         if let Err(why) = self.hosts[node].raft().validate_reconfig(&batch) {
@@ -343,6 +349,7 @@ impl Script {
         self.is_running = false;
     }
 
+    /// Delivers messages and finishes writes, without advancing the time, until nothing is left.
     fn quiesce(&mut self) {
         for _ in 0..ROUNDS_MAX {
             let pairs: Vec<_> = self.mail.keys().copied().collect();
@@ -396,6 +403,7 @@ impl Script {
         }
     }
 
+    /// Carries out a request to the snapshot manager. Returns whether that has given the shard new input.
     fn keep(&mut self, node: usize, keep: Keep) -> bool {
         let (now, host) = (self.clocks[node], &mut self.hosts[node]);
         match keep {
@@ -453,6 +461,7 @@ impl Script {
         }
     }
 
+    /// Applies the decided entries, and counts the answers. Returns whether the state machine has advanced.
     fn apply(&mut self, node: usize) -> bool {
         let before = self.hosts[node].machine.applied;
         let decided = self.hosts[node].decided.len();

@@ -1,4 +1,5 @@
-//! Runs one seed in the world that the options select.
+//! Runs one seed in the simulation that the options select: level 1 (real protocol logic, with modelled disks
+//! and stores), level 2 (whole nodes), or a Twins scenario.
 
 use crate::{Options, Outcome, SimLevel, Violation, World, full, twins, violation};
 #[cfg(feature = "canaries")]
@@ -41,16 +42,16 @@ fn whole_nodes(seed: u64, options: &Options) -> Outcome {
     outcome_of(&full::World::run_swarm(seed, full::Swarm::of(seed, options), options.events))
 }
 /// Converts a level-2 outcome, without the counts that only level 2 has.
-fn outcome_of(came_to: &full::Outcome) -> Outcome {
+fn outcome_of(full_outcome: &full::Outcome) -> Outcome {
     Outcome {
-        transcript: came_to.transcript,
-        events: came_to.events,
-        simulated: Duration::from_nanos(came_to.simulated),
-        committed: came_to.committed,
-        acknowledged: came_to.acknowledged,
-        reads: came_to.reads,
-        starts: came_to.starts,
-        coverage: came_to.coverage,
+        transcript: full_outcome.transcript,
+        events: full_outcome.events,
+        simulated: Duration::from_nanos(full_outcome.simulated),
+        committed: full_outcome.committed,
+        acknowledged: full_outcome.acknowledged,
+        reads: full_outcome.reads,
+        starts: full_outcome.starts,
+        coverage: full_outcome.coverage,
         ..Outcome::default()
     }
 }
@@ -70,6 +71,8 @@ pub fn run_traced(
     })
 }
 
+/// Runs `play` with the options' canary, and turns a panic into a violation. Most seeds use a fast stand-in
+/// for the threshold cryptography.
 fn catch(seed: u64, options: &Options, play: impl FnOnce() -> Outcome) -> Result<Outcome, Violation> {
     let play = || if uses_real_pairings(seed) { play() } else { threshold::with_stand_in(play) };
     violation::catch(|| match options.canary {

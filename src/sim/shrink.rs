@@ -25,6 +25,7 @@ pub fn shrink(finding: &Finding, run: Run<'_>, mut tried: impl FnMut(&Finding)) 
 
 struct Search<'a> {
     best: Finding,
+    /// The number of runs that may still be tried.
     left: usize,
     run: Run<'a>,
     tried: &'a mut dyn FnMut(&Finding),
@@ -49,8 +50,8 @@ impl Search<'_> {
         fails
     }
 
-    /// Reduces the number of events with faults. A run that fails during healing may need only the first of
-    /// them.
+    /// Reduces the number of events with faults. A run that fails only in its final, fault-free phase may
+    /// need just the first few of them.
     fn cut_events(&mut self) {
         let events = self.best.options.events.min(self.best.violation.events);
         if events < self.best.options.events && !self.fails(Options { events, ..self.best.options }) {

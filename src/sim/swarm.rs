@@ -116,16 +116,16 @@ impl Swarm {
         };
         if options.protocol.capabilities().is_byzantine() {
             // Draw from a copy of the generator, so that the other draws of a seed stay the same.
-            let mut aside = prng.clone();
-            swarm.reconfigure = self::often(&mut aside, &[0, 0, 60, 200]);
+            let mut prng_copy = prng.clone();
+            swarm.reconfigure = self::often(&mut prng_copy, &[0, 0, 60, 200]);
             if options.protocol == ProtocolName::Pbft {
-                swarm.big_mac = self::often(&mut aside, &[0, 0, 300, 2_000]);
+                swarm.big_mac = self::often(&mut prng_copy, &[0, 0, 300, 2_000]);
             }
         }
         if swarm.changes_members {
-            let mut aside = prng.clone();
-            swarm.reconfigure = self::often(&mut aside, &[200, 600, 3_000]);
-            swarm.common.raft.witness_bytes_max = self::often(&mut aside, &[1, 1_000, 1 << 30, 1 << 30]);
+            let mut prng_copy = prng.clone();
+            swarm.reconfigure = self::often(&mut prng_copy, &[200, 600, 3_000]);
+            swarm.common.raft.witness_bytes_max = self::often(&mut prng_copy, &[1, 1_000, 1 << 30, 1 << 30]);
             // With neither pre-vote nor check-quorum, a removed member deposes each leader through a member
             // that lags (Raft thesis 4.2.3). A real node has both.
             swarm.common.raft.check_quorum |= !swarm.common.raft.pre_vote;
@@ -136,6 +136,7 @@ impl Swarm {
         swarm
     }
 
+    /// Draws the protocol limits and timeouts that all nodes share.
     fn common(nodes: usize, prng: &mut Prng, options: &Options) -> Common {
         let mut often = |chances: &[u64]| often(prng, chances);
         let raft = raft::Options {
@@ -176,27 +177,28 @@ impl Swarm {
         common
     }
 
+    /// Draws PBFT's options.
     fn of_pbft(common: &mut Common, prng: &mut Prng, options: &Options) {
-        let mut aside = prng.clone();
+        let mut prng_copy = prng.clone();
         let mut often = |chances: &[u64]| often(prng, chances);
         let every = often(&[1, 2, 4, 16]);
         let request_timeout = Duration::from_millis(often(&[200, 400, 1000]));
         let faulty_max = (often(&[0, 0, 1]) == 1).then_some((common.nodes - 1) / 3);
         let window = every * often(&[2, 3, 8]);
         // Draw from a copy of the generator, so that the other draws of a seed stay the same.
-        let open_bytes_max = self::often(&mut aside, &[1, 200, 256 << 20, 256 << 20]) as usize;
-        let sign_pause = Duration::from_micros(self::often(&mut aside, &[0, 5_000, 5_000, 300_000]));
+        let open_bytes_max = self::often(&mut prng_copy, &[1, 200, 256 << 20, 256 << 20]) as usize;
+        let sign_pause = Duration::from_micros(self::often(&mut prng_copy, &[0, 5_000, 5_000, 300_000]));
         // A group may be configured with a smaller f than its size allows, unless a test chooses the
-        // Byzantine nodes. Use a freshly seeded generator, because `aside` would repeat the draw that has
+        // Byzantine nodes. Use a freshly seeded generator, because `prng_copy` would repeat the draw that has
         // decided whether f is configured.
-        let mut apart = Prng::from_seed(aside.next_u64());
-        let fewer = |most: usize| most.min(apart.below(most as u64 + 2) as usize);
+        let mut fresh_prng = Prng::from_seed(prng_copy.next_u64());
+        let fewer = |most: usize| most.min(fresh_prng.below(most as u64 + 2) as usize);
         let faulty_max =
             if options.faults.has(Fault::Byzantine) { faulty_max.map(fewer) } else { faulty_max };
-        // No size is so small that every state gets a snapshot. A replica outside the view would then have no
-        // other way to follow, and its clients would get no replies.
-        let snapshot_bytes = self::often(&mut apart, &[100, 300, 1_000, u64::MAX, u64::MAX, u64::MAX]);
-        let early_pre_prepares = self::often(&mut apart, &[0, 1, 1]) == 1;
+        // Avoid a size threshold so small that every checkpoint gets a snapshot. A replica outside the
+        // current view could then follow only by state transfer, and its clients would get no replies.
+        let snapshot_bytes = self::often(&mut fresh_prng, &[100, 300, 1_000, u64::MAX, u64::MAX, u64::MAX]);
+        let early_pre_prepares = self::often(&mut fresh_prng, &[0, 1, 1]) == 1;
         common.pbft = pbft::Options {
             early_pre_prepares,
             open_bytes_max,
@@ -251,7 +253,7 @@ impl Swarm {
         zero(Fault::Reconfigure, &mut self.reconfigure);
         zero(Fault::BigMac, &mut self.big_mac);
         if options.groups && !self.changes_members {
-            // PBFT's operator knows only one group.
+            // The simulated operator that reconfigures PBFT supports only runs with one group.
             self.reconfigure = 0;
         }
         self.keeps_order |= !options.faults.has(Fault::Reorder);
@@ -274,7 +276,7 @@ impl Swarm {
     }
 }
 
-/// Draws one of `chances`.
+/// Draws one of `chances` uniformly. A value that is listed twice is twice as likely.
 pub(crate) fn often(prng: &mut Prng, chances: &[u64]) -> u64 {
     chances[prng.below(chances.len() as u64) as usize]
 }

@@ -173,6 +173,8 @@ impl Scenario {
         Table::new(&ids, self.nodes, &self.options())
     }
 
+    /// Plays one round: submits a request in each part, waits until the round's leader leads, and lets the
+    /// round's time steps pass.
     fn play(&self, table: &mut Table, number: u64, round: &Round, messages: &mut u64) {
         let parts = &round.parts;
         // Each part gets a different request, so that a twinned primary in two parts equivocates.
@@ -239,6 +241,7 @@ impl Scenario {
         hold!(LIVENESS, false, "{self:?}: what was asked for at the end is not executed{}", seen.concat());
     }
 
+    /// Checks that the correct replicas agree, and hold proofs only against twins. Returns the outcome.
     fn evaluate(&self, table: &Table, correct: &[usize], messages: u64) -> Outcome {
         table.agree(correct.iter().copied());
         let mut proven_faulty = NodeSet::default();

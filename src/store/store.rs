@@ -101,7 +101,7 @@ impl Store {
         keyspace.send_packets_to(&packets);
         self
     }
-    /// See [`Keyspace::use_values`].
+    /// Makes the store keep long values on disk, in `values`. See [`Keyspace::use_values`].
     pub fn use_values(&mut self, values: &Arc<crate::values::Values>) {
         let level = self.level();
         self.0.machine_mut().use_values(values, level);

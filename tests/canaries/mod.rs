@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
-use table::{BY_WHOLE_NODES, FINDERS, FOUND_AT_HOME};
+use table::{BY_WHOLE_NODES, FINDERS, FOUND_ELSEWHERE};
 
 /// The number of events in a run that looks for a canary.
 const EVENTS: u64 = 4000;
@@ -35,12 +35,14 @@ enum Finder {
     Members { typical: u64, property: &'static str },
     /// Like `Seeds`, in a PBFT group with Byzantine replicas.
     Byzantine { typical: u64, property: &'static str },
-    /// Like `Seeds`, in a Paxos group, which may change its members. The seeds are the same for every commit.
+    /// Like `Seeds`, in a Paxos group, which changes its members if `members` is set. The seeds are the same
+    /// for every commit.
     Ballots { protocol: ProtocolName, members: bool, typical: u64, property: &'static str },
     /// Like `Seeds`, with whole nodes (simulation level 2). `harsher` strengthens a seed's mix of faults
     /// where it is too mild.
     Nodes { typical: u64, property: &'static str, harsher: fn(&mut Swarm) },
-    /// By single HoneyBadger epochs of four members under this schedule and these attacks, with the same seeds for every commit.
+    /// By single HoneyBadger epochs of four members under this schedule and these attacks, with the same
+    /// seeds for every commit. The string is the violated property.
     Epochs(Strategy, &'static [Attack], &'static str),
     /// Like `Epochs`, in a simulated HoneyBadger group.
     Scheduled(Strategy, &'static [Attack], &'static str),
@@ -141,15 +143,15 @@ fn every_canary_is_found() {
 #[test]
 fn every_canary_has_one_finder() {
     let found: BTreeSet<Canary> = FINDERS.iter().map(|(canary, _)| *canary).collect();
-    let named = |c: &&Canary| found.contains(c) || FOUND_AT_HOME.contains(c);
+    let named = |c: &&Canary| found.contains(c) || FOUND_ELSEWHERE.contains(c);
     let lost: Vec<&str> = Canary::ALL.iter().filter(|c| !named(c)).map(|c| c.name()).collect();
     assert!(lost.is_empty(), "nothing looks for {lost:?}: add them to tests/canaries/table.rs");
-    assert_eq!(found.len() + FOUND_AT_HOME.len(), Canary::ALL.len(), "one place each");
+    assert_eq!(found.len() + FOUND_ELSEWHERE.len(), Canary::ALL.len(), "one place each");
     assert_eq!(found.len(), FINDERS.len());
 }
 
-/// Each of the PBFT hazards B1 to B18 has a canary that names it. The exception is B13, tentative execution,
-/// which is not implemented.
+/// Each of the PBFT hazards B1 to B18 (`docs/internals/hazards.md`) has a canary that names it. The exception
+/// is hazard B13, tentative execution, which is not implemented.
 #[test]
 fn every_hazard_of_pbft_has_a_canary() {
     let is_covered = |number: &u32| {
@@ -167,7 +169,7 @@ fn every_hazard_of_honeybadger_has_a_canary() {
     }
 }
 
-/// M10 is a lease without a drift bound, and neither Paxos core has leases.
+/// The exception is hazard M10, a lease without a drift bound, because neither Paxos core has leases.
 #[test]
 fn every_hazard_of_paxos_has_a_canary() {
     let is_covered = |number: &u32| {

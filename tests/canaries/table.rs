@@ -1,4 +1,5 @@
-//! The finder of each canary. The typical numbers of seeds were measured over 100 to 2,000 seeds, and over 16
+//! Lists for each canary (deliberate bug) its *finder*, the test that must detect it. `typical` says that
+//! about one seed in so many finds the bug. These numbers were measured over 100 to 2,000 seeds, and over 16
 //! to 60 for `Members` and `Ballots`.
 
 use super::Finder::{self, Ballots, Byzantine, Directed, Epochs, Members, Nodes, Scenario, Scheduled, Seeds};
@@ -118,11 +119,11 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::EarlyGoesOn, directed!(early::a_primary_that_has_forgotten_what_it_sent_resigns)),
     (Canary::OmitPrepared, Byzantine { typical: 2, property: "no-correct-node-is-accused" }),
     (Canary::WeakCheckpoint, Byzantine { typical: 2, property: "pbft-certificates" }),
-    (Canary::UnequalCheckpoint, directed!(cases::words_of_different_states_make_no_checkpoint_stable)),
+    (Canary::UnequalCheckpoint, directed!(cases::votes_for_different_states_make_no_checkpoint_stable)),
     (Canary::CollectUnstable, Byzantine { typical: 2, property: "pbft-certificates" }),
     (Canary::ProposeUnchecked, Byzantine { typical: 20, property: "no-correct-node-is-accused" }),
     (Canary::UncheckedBallots, directed!(collectors::a_collector_cannot_make_votes_up)),
-    (Canary::FastWithoutTags, directed!(collectors::a_vote_without_tags_ends_the_fast_path)),
+    (Canary::FastWithoutTags, directed!(collectors::a_vote_without_macs_ends_the_fast_path)),
     (Canary::FastQuorum, Byzantine { typical: 30, property: "pbft-certificates" }),
     (Canary::FastForgotten, directed!(fast::what_was_decided_on_the_fast_path_outlives_the_view)),
     (Canary::OneVoiceDecides, Byzantine { typical: 30, property: "pbft-certificates" }),
@@ -215,8 +216,9 @@ fn loses_power(swarm: &mut Swarm) {
     (swarm.crash, swarm.power_of_ten, swarm.ballast, swarm.write_us) = (800, 10, 1000, 20_000);
 }
 
-/// Found by unit tests beside their code, or by the safety verifier of running nodes.
-pub const FOUND_AT_HOME: &[Canary] = &[
+/// Canaries without a finder here. Unit tests beside their code find them, or the safety verifier of running
+/// nodes does.
+pub const FOUND_ELSEWHERE: &[Canary] = &[
     Canary::OlderPreparedWins,
     Canary::FabricatedPrepared,
     Canary::FastOverPrepared,

@@ -41,7 +41,7 @@ fn await_permit(cluster: &Cluster, permit: &Value) {
     }
 }
 
-/// Waits until a node's replica runs `protocol` after `era` switches.
+/// Waits until a node's replica runs `protocol` and has made `era` switches of protocol.
 fn await_protocol(cluster: &Cluster, node: usize, class: &str, protocol: &str, era: u64) {
     let runs = |it: &Value| it["protocol"] == protocol && it["era"] == era && it["switched"] == true;
     await_some(
@@ -140,7 +140,8 @@ fn relaxed_reads_of_a_non_member_go_to_a_replica_and_see_their_own_writes() {
     read_all();
 }
 
-/// Whether `rules` has switched. The era is the evidence, because it stays after the class has switched back.
+/// Whether the class `rules` has switched its protocol. It checks the era, which counts switches and so stays
+/// raised after the class has switched back.
 fn has_switched(cluster: &Cluster, node: usize) -> bool {
     let rules = cluster.group(node, "rules");
     assert!(rules["era"] != 1 || rules["protocol"] == "honeybadger", "{rules}");

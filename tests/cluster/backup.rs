@@ -31,7 +31,7 @@ fn refused(dir: &Path, args: &str, exit: i32, expected: &str) {
     assert!(code == Some(exit) && said.contains(expected), "{args}: exit code {code:?}: {said}");
 }
 
-/// Increments a counter by a named command, so that a repetition has no effect.
+/// Increments a counter through `ONCE`, so that a retry has no effect.
 fn increment_once(cluster: &Cluster, prefix: &str) {
     static CREATED_MS: LazyLock<u128> = LazyLock::new(|| UNIX_EPOCH.elapsed().expect("a clock").as_millis());
     assert_eq!(cluster.ask(1, format!("ONCE {}-test 1 INCR {prefix}count", *CREATED_MS)), Reply::Integer(1));
@@ -144,7 +144,8 @@ fn a_raft_cluster_is_backed_up_beside_writes_and_restored_under_a_new_id() {
     assert_eq!(cluster.serving().ask(1, "MGET k7 klater"), Reply::bulks(&["value-7", "v"]));
 }
 
-/// Relays an admin endpoint, but answers each capture after the first with the first one's bytes: a genuine state that is out of date.
+/// Relays an admin endpoint, but answers each request for a group's state with the reply to the first: a
+/// genuine state that is out of date.
 fn replaying_relay(admin: String) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address").to_string();

@@ -31,7 +31,7 @@ fn serves_the_waiting_client_first(cluster: &Cluster, class: &str) {
 fn bounds_a_script_and_lets_one_free_memory(cluster: &Cluster, class: &str) {
     let (key, mut client) = (format!("{class}:list"), cluster.client(2));
     let mut eval = |script| client.call(["EVAL", script, "1", &key]);
-    // The limit of 2 MiB, and the eighth by which scripts may pass it.
+    // This exceeds the quota of 2 MiB, plus the extra eighth that scripts may use.
     let stopped = eval("for i = 1, 237 do redis.call('RPUSH', KEYS[1], string.rep('x', 10000)) end");
     assert!(stopped.is_error("OOM"), "{class}: {stopped:?}");
     assert_eq!(cluster.ask(3, format!("LLEN {key}")), Reply::Integer(0), "{class}");

@@ -1,4 +1,5 @@
-//! A canary command ends every replica at each start, and the operator follows the runbook.
+//! A deliberately faulty command (a canary) crashes every replica at each start, and the operator follows the
+//! runbook to skip it.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate};
 use serde_json::Value;

@@ -1,4 +1,6 @@
-//! HoneyBadgerBFT clusters through the commands that deal threshold keys: changes of members and keys, new classes, and restores.
+//! Runs HoneyBadgerBFT clusters through the commands that create new threshold keys: changes of members and
+//! keys, new classes, and restores. A *dealing* is one set of threshold keys, with an encrypted share for
+//! each member.
 
 use super::groups_admin::ctl_json;
 use super::harness::{Cluster, Reply, Run, await_some, quorate_in};

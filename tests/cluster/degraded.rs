@@ -15,7 +15,8 @@ fn deferring(cluster: &Cluster, node: usize) -> Client {
     client
 }
 
-/// Returns the receipt.
+/// Sends a write that the node must queue, and returns the receipt with which `RECEIPT` later fetches its
+/// result.
 fn defer(client: &mut Client, line: &str) -> String {
     match client.call(line) {
         Reply::Simple(text) if text.starts_with("DEFERRED ") => text["DEFERRED ".len()..].to_string(),

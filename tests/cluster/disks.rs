@@ -1,4 +1,5 @@
-//! Nodes whose files are damaged or lost get them back from their peers.
+//! Nodes whose files are damaged or lost get them back from their peers. The *mirror* is a second copy of a
+//! node's log without the long bodies, which tells what a damaged range held.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate_in};
 use super::snapshots::take_snapshots;
@@ -54,7 +55,8 @@ fn first_segment(cluster: &Cluster, node: usize) -> PathBuf {
     files(&cluster.data_dir(node).join("wal"), "").remove(0)
 }
 
-/// Calls `change` with the bytes of a file, and where its last one that is not zero lies.
+/// Calls `change` with the bytes of a file and the position of its last non-zero byte, and writes the changed
+/// blocks back.
 fn damage(path: &Path, change: impl FnOnce(&mut Vec<u8>, usize)) {
     use std::os::unix::fs::FileExt;
     let before = std::fs::read(path).expect("a file");
@@ -78,7 +80,7 @@ fn flip_key(path: &Path, key: usize) {
     });
 }
 
-/// Kills the nodes at a moment when each has copied the headers of its whole log.
+/// Kills the nodes at a moment when each one's mirror covers its whole log.
 fn kill_when_mirrored(cluster: &mut Cluster) {
     for node in cluster.running() {
         let read = |path: &PathBuf| std::fs::read(path).unwrap_or_default();
@@ -104,7 +106,8 @@ fn every_log_is_damaged(protocol: &str, count: usize) {
     (1..=count).for_each(|node| await_keys(&cluster, node, &[""]));
     kill_when_mirrored(&mut cluster);
     damage(&first_segment(&cluster, 1), |bytes, end| {
-        // From a batch header on: between small batches, every flip could land in padding, which nothing reads.
+        // Start at a batch header. Otherwise every flip could land in the padding between small batches,
+        // which nothing reads.
         let is_batch = |at: &usize| bytes[at + 16..].starts_with(b"QUOBATCH");
         let batch = ((end / 5).next_multiple_of(BLOCK)..end).step_by(BLOCK).find(is_batch).expect("a batch");
         bytes[batch..][..2 * BLOCK].iter_mut().step_by(509).for_each(|byte| *byte ^= 4);
@@ -240,7 +243,7 @@ fn the_only_node_of_a_region_repairs_its_log_and_snapshots_from_other_regions() 
     await_keys(&cluster, 3, &["global:"]);
 }
 
-/// Its mirror cannot show whether the log had further batches.
+/// The node's mirror cannot show whether the log had further batches.
 #[test]
 fn a_node_whose_log_has_lost_an_unknown_end_does_not_start() {
     let mut cluster = Cluster::init("disks-end", 3).serving();

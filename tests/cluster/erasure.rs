@@ -110,7 +110,8 @@ impl Script {
     }
 }
 
-/// Members in runs that are marked and plain in turn, so that a mark is the common prefix at a split. Returns all, and the marked ones.
+/// Returns collection members in alternating runs with and without a mark, so that a page splits where a mark
+/// is the common prefix. Returns all members, and the marked ones.
 fn runs(label: &str, hundreds: usize) -> (Vec<String>, String) {
     let member = |at: usize| match at / 50 {
         run if run % 2 == 0 => format!("{run:02}#{label},{at:04}"),

@@ -156,7 +156,7 @@ fn both_sides_of_a_network_split_write_and_merge_when_it_heals() {
     );
     write(&cluster, 3, &["INCRBY recs:count 5"]);
     assert_eq!(call(&cluster, 1, "GET recs:count"), Reply::bulk("11"));
-    assert!(cluster.client(1).call(["SET", "plain", "v"]).is_put_off());
+    assert!(cluster.client(1).call(["SET", "plain", "v"]).is_temporary_error());
     // Once the links are down, TCP cannot deliver the updates late, and only a repair can bring them.
     cluster.await_series(1, "peer_up", |up| up == 0.0);
     write(&cluster, 1, &["SET recs:late v"]);

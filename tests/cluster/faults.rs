@@ -86,7 +86,7 @@ fn the_last_node_answers_what_is_pending_and_ends() {
     for mut client in clients {
         for _ in 0..2 {
             let reply = client.reply().expect("an answer comes before the end");
-            assert!(reply.is_put_off(), "{reply:?}");
+            assert!(reply.is_temporary_error(), "{reply:?}");
         }
     }
 }
@@ -107,7 +107,7 @@ fn a_paused_leader_serves_no_stale_read() {
     let mut reply = old.reply().expect("the old leader answers");
     // The node may refuse for a while, but any value that it returns must be the new one.
     let value = || {
-        let refuses = reply.is_put_off();
+        let refuses = reply.is_temporary_error();
         if refuses {
             reply = old.call(["GET", "k"]);
         }

@@ -33,12 +33,12 @@ struct Flooder {
 }
 
 impl Flooder {
-    fn of(cluster: &Cluster, is_sound: bool) -> Flooder {
+    fn of(cluster: &Cluster, is_signed: bool) -> Flooder {
         let config = Layers::from_file(&cluster.config_path(1)).and_then(|layers| layers.resolve());
         let config = config.expect("init wrote it");
         let secret = std::fs::read_to_string(cluster.dir.join("client-64.key")).expect("init wrote it");
         let secret = SecretKey::parse(secret.trim()).expect("a key");
-        let key = is_sound.then(|| secret.signing());
+        let key = is_signed.then(|| secret.signing());
         let members = &config.cluster.members;
         let identity = Identity {
             node: CLIENT,
@@ -87,9 +87,9 @@ impl Flooder {
     }
 }
 
-fn endure(name: &str, is_sound: bool) {
+fn endure(name: &str, is_signed: bool) {
     let cluster = Cluster::init_pbft(name, NODES.into(), 1).elected();
-    let (load, mut flooder) = (Load::start(&cluster), Flooder::of(&cluster, is_sound));
+    let (load, mut flooder) = (Load::start(&cluster), Flooder::of(&cluster, is_signed));
     load.await_more(ENOUGH);
     let before: Vec<usize> = (1..=NODES.into()).map(|node| peak_bytes(&cluster, node)).collect();
     let goal = load.acknowledged() + ENOUGH;

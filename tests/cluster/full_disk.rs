@@ -214,7 +214,8 @@ fn outgrow_one_disk(name: &str, flags: &[&str], nodes: usize) {
     fill(&cluster.dir.join("small-3/filler"));
     await_readiness(&cluster, 3, "disk: full");
     (300..1400).for_each(set);
-    // The rest is more than the ballast, and leaves room for the two files that the log may add around its restarts.
+    // The remaining keys are larger than the ballast (the file that reserves disk space), and leave room for
+    // the two files that the log may add around its restarts.
     for number in 0..1315 {
         assert_eq!(cluster.served(1, format!("DEL k{number}")), Reply::Integer(1));
     }

@@ -104,7 +104,7 @@ fn a_full_group_and_a_group_without_quorum_do_not_stop_the_others() {
         all_serve(&cluster, &["key"]);
         assert_eq!(cluster.served(node, ["DEL", &format!("small:{node}")]), Reply::Integer(1));
         let reply = stalled.reply().expect("it answers");
-        assert!(reply.is_put_off(), "{reply:?}");
+        assert!(reply.is_temporary_error(), "{reply:?}");
     }
     assert_eq!(cluster.ctl(["status"]).0, Some(5), "one class takes no writes");
     cluster.await_ctl(["--group", "default", "status"]);

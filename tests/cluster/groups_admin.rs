@@ -207,7 +207,7 @@ fn a_node_that_was_down_follows_a_new_operator_key_and_a_new_quota() {
         ctl_json(&cluster, "keys rotate-operator --to next.key");
     }
     refused(&cluster, "groups drop --name a", "pass the right file");
-    // The class `a` must accept the catalog that fences this prefix.
+    // The class `a` must accept the new catalog, which takes the prefix `a:b:` away from it.
     ctl_json(&cluster, "groups create --name b --protocol eventual --prefix a:b: --operator-key next.key");
     let classes = [("default", "k"), ("a", "a:k"), ("b", "a:b:k")];
     for (name, _) in classes {

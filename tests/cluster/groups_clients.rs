@@ -129,7 +129,7 @@ fn a_group_without_a_quorum_fails_only_the_commands_that_need_it() {
     }
     assert_eq!(items(other.call("KEYS k*")).len(), 80);
     other.send(&["FLUSHALL"]).unwrap();
-    assert!(stuck.reply().unwrap().is_put_off());
+    assert!(stuck.reply().unwrap().is_temporary_error());
     assert!(other.reply().unwrap().is_error("INDETERMINATE FLUSHALL"));
 }
 

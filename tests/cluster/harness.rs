@@ -45,7 +45,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A test's share of the machine, in nodes.
+/// A test's reservation of the machine, in nodes. At most `NODES_AT_A_TIME` are reserved at once.
 struct Turn((ThreadId, usize));
 
 impl Turn {

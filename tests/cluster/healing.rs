@@ -1,6 +1,7 @@
-//! Clusters that heal themselves or call for a person, and the audit trail that records it.
+//! Clusters that heal themselves or alert an operator, and the audit trail that records it.
 //!
-//! A busy machine can make any node a suspect, so these tests wait for the entries that they expect and tolerate others.
+//! A busy machine can make any node a suspect, so these tests wait for the entries that they expect and
+//! tolerate others.
 
 use super::harness::{Cluster, Reply, await_some, await_true};
 use super::snapshots;
@@ -234,7 +235,7 @@ fn a_spare_gets_no_class_with_named_nodes() {
 fn a_byzantine_tolerant_cluster_replaces_a_dead_node_by_what_the_operator_has_presigned() {
     let mut cluster = with(Cluster::init_pbft("heal-presigned", 4, 0), &[]).serving();
     add_spare(&mut cluster, 5);
-    // This makes the first approval void.
+    // This invalidates the operator's first approval of the spare.
     cluster.await_ctl(["keys", "rotate", "--id", "2"]);
     std::fs::remove_file(cluster.dir.join("operator.key")).expect("init wrote it");
     let refusal = post(&cluster, 1, "/healing/share", &json!({ "epoch": 2, "node": 2, "spare": 5 }));

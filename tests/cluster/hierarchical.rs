@@ -28,7 +28,7 @@ fn global_keys_lose_nothing_when_leaders_a_region_and_all_nodes_are_killed() {
 
     let load = Load::with_prefixes(&cluster, &["global:"]);
     load.await_more(ENOUGH);
-    // The region of the first primary.
+    // These nodes form the region of the first primary.
     let region = [4, 5, 6];
     for node in region {
         let fault = load.fault(&format!("kill -9 of node {node}, which may represent its region"));
@@ -69,7 +69,7 @@ fn a_region_that_is_cut_off_serves_its_own_keys_and_catches_up_on_the_global_one
     assert_eq!(cluster.ask(3, "SET r2:k alone"), Reply::ok());
     assert_eq!(cluster.ask(4, "GET r2:k"), Reply::bulk("alone"));
     let reply = isolated.reply().expect("it answers");
-    assert!(reply.is_put_off(), "a region alone cannot know the value, but replies {reply:?}");
+    assert!(reply.is_temporary_error(), "a region alone cannot know the value, but replies {reply:?}");
 
     network.mend();
     assert_eq!(cluster.ask(4, "GET global:k"), Reply::bulk("during"));

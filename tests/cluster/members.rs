@@ -392,7 +392,8 @@ fn a_node_with_a_wide_id_takes_the_position_of_a_former_member() {
     cluster.kill(4);
     cluster.start_node(5);
     write(&cluster, 5, "2");
-    // Its peers remember a start of node 4, which must not count as a rollback of node 67.
+    // Its peers remember an incarnation of node 4, which had the same position. That must not count as a
+    // rollback of node 67.
     assert_eq!(change(&cluster, &["members", "replace", "--id", "3", "--member", &wide]), [1, 2, 67, 5]);
     cluster.kill(3);
     cluster.start_node(67);

@@ -1,4 +1,6 @@
-//! Models on real processes: attackers, deadlines, `BLOCK`, native clients, crashes and state transfer.
+//! Tests the `MODEL` commands on real processes, with attackers, deadlines, `BLOCK`, native clients, crashes
+//! and state transfer. In each *round*, workers *push* gradient vectors, and the cluster aggregates them into
+//! the model's parameters.
 
 use super::harness::{Client, Cluster, Reply, await_some, await_true};
 use quorate_core::base::Prng;

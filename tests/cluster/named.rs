@@ -1,4 +1,4 @@
-//! `ONCE`: a retry through any node returns the first result.
+//! Tests `ONCE`, which gives a command a unique name: a retry through any node returns the first result.
 
 use super::harness::{Cluster, Reply, await_some};
 use std::time::SystemTime;
@@ -38,7 +38,7 @@ fn pbft_replicas_agree_on_the_replies_to_named_transactions() {
         let mut client = cluster.client(node);
         let attempt = || {
             ["MULTI", "INCR n", "GET no"].into_iter().for_each(|command| _ = client.call(command));
-            Some(client.call(format!("ONCE {id} 1 {end}"))).filter(|reply| !reply.is_put_off())
+            Some(client.call(format!("ONCE {id} 1 {end}"))).filter(|reply| !reply.is_temporary_error())
         };
         let reply = await_some(attempt, || format!("node {node} to answer"));
         assert_eq!(reply, Reply::Array(vec![Reply::Integer(1), Reply::Bulk(None)]));

@@ -65,7 +65,7 @@ fn outlives_the_primary(mut cluster: Cluster) {
     count_up(&mut client, "count", &mut last, 50);
     let other = cluster.start_client(65);
     assert_eq!(other.client().ask(["GET", "count"]), Reply::bulk(&last.to_string()));
-    // Two clients are two origins with separate sessions, so neither displaces the other.
+    // The session table tracks the two clients separately, so neither displaces the other.
     count_up(&mut other.client(), "count", &mut last, 10);
     count_up(&mut client, "count", &mut last, 10);
     drop(other);

@@ -17,7 +17,8 @@ const TAGS: [&str; 2] = ["{a}", "{b}"];
 
 enum Operation {
     OnCluster(fn(&mut Cluster)),
-    /// It returns the message of a refusal. That must happen for exactly the classes in `refused`, and must contain `why`.
+    /// `run` returns the message of a refusal as its error. It must be refused for exactly the classes in
+    /// `refused`, with a message that contains `why`.
     OnEachClass {
         run: fn(&Cluster, &str) -> Result<(), String>,
         refused: &'static [&'static str],
@@ -203,7 +204,7 @@ fn heal(cluster: &mut Cluster) {
         std::fs::read(first_stage(1)).is_ok_and(|now| now == approval),
         "a current approval is not renewed"
     );
-    // An interrupted renewal leaves these files, and the next command completes it.
+    // An interrupted renewal of the spare's approval leaves these files, and the next command completes it.
     for file in [1, 6, 7].map(first_stage) {
         std::fs::rename(&file, file.with_extension("void")).expect("each has a share");
     }

@@ -60,7 +60,7 @@ fn a_copy_from_before_the_last_start_is_refused(mut cluster: Cluster) {
     others.iter().for_each(|other| _ = cluster.stop(*other));
     assert!(is_refused(&mut cluster, node).contains("rolled-back"));
 
-    // The cure.
+    // Restoring the current directory cures the refusal.
     copy_directory(&current, &cluster.data_dir(node));
     let cluster = cluster.serving();
     write(&cluster, node, 1);

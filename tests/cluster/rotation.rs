@@ -97,7 +97,8 @@ fn several_classes_rotate_every_key_and_no_command_fails() {
     rotate_all("rotate-classes", 4, flags, &["", "a:", "b:", "c:"], 2);
 }
 
-/// The era of the class `global`, once its switch has ended and the node has a state of it.
+/// Returns the era (the number of protocol switches) of the class `global`, once its switch has ended and the
+/// node has a state of it.
 fn global_era(cluster: &Cluster, node: usize) -> Option<u64> {
     let list = cluster.json(node, "/groups");
     let row = list["groups"].as_array()?.iter().find(|row| row["name"] == "global")?;

@@ -18,7 +18,8 @@ fn survive_the_leader(mut cluster: Cluster) {
     let leader = cluster.await_leader();
     let mut client = cluster.client(leader);
     let sha = client.served(["SCRIPT", "LOAD", TURN]).text();
-    // `{a}` and `{b}` are in different groups. The second turn is staged, and makes a document of many chunks.
+    // `{a}` and `{b}` are in different groups. The second turn is too large for one log entry, and makes a
+    // document of many chunks.
     let turn = |client: &mut Client, number: i64, key: &str| {
         let (sequence, text) = (number.to_string(), "x".repeat(if number == 2 { 1_200_000 } else { 9 }));
         let reply = client.served(["ONCE", &id, &sequence, "EVALSHA", &sha, "1", key, &text]);

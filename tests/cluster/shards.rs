@@ -142,7 +142,7 @@ fn an_older_copy_of_one_shards_log_is_refused_and_a_restart_is_not() {
         cluster.kill(3);
     }
     copy_directory(&copy, &wal);
-    // With its mirror, the node would notice by itself, and fetch the rest.
+    // Remove the log's mirror too. With it, the node would notice the loss by itself and fetch the rest.
     std::fs::remove_dir_all(cluster.data_dir(3).join("headers-1")).expect("it is ours");
     let said = refusal(&mut cluster, 3);
     assert!(said.contains("older copy") && said.contains("durable up to batch"), "{said}");

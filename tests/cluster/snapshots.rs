@@ -1,4 +1,5 @@
-//! Chains of compressed snapshots, and replicas whose state differs from the others'.
+//! Tests chains of compressed delta snapshots, and replicas whose state differs from the others'. Such a
+//! replica is *fenced*: it refuses reads until it has been repaired.
 
 use super::harness::{Client, Cluster, Reply, Run, Stop, await_true, quorate};
 use quorate_core::base::GROUP_ONE;
@@ -116,7 +117,7 @@ fn under_load(mut client: Client, meanwhile: impl FnOnce()) -> (i64, i64) {
             let (mut acknowledged, mut unknown) = (0, 0);
             while !is_done.load(Ordering::Relaxed) {
                 let reply = client.call(["INCR", "counter"]);
-                *(if reply.is_put_off() { &mut unknown } else { &mut acknowledged }) += 1;
+                *(if reply.is_temporary_error() { &mut unknown } else { &mut acknowledged }) += 1;
                 std::thread::sleep(std::time::Duration::from_millis(5));
             }
             (acknowledged, unknown)

@@ -151,7 +151,8 @@ fn a_corrupt_value_is_an_error_and_overwriting_it_reads_nothing() {
     cluster.await_log(1, "it is corrupt");
     assert_eq!(client.call(format!("SET {key} new")), Reply::ok());
     assert_eq!(client.call(format!("GET {key}")), Reply::bulk("new"));
-    // No plan foresees what these read, and no peer can repair it.
+    // The store cannot tell in advance which values these commands read from disk, and no peer can repair the
+    // damage.
     assert!(client.call("HRANDFIELD hash 999").is_error("TRYAGAIN"));
     client.send(&["EVAL", "return #redis.call('HVALS', 'hash')", "0"]).expect("it is open");
     let page = || cluster.http_get(1, "/readyz");
@@ -185,7 +186,8 @@ pub fn with_classes(name: &str, protocols: &[&str], flags: &[&str]) -> (Cluster,
     (cluster, protocols.iter().map(|it| format!("{it}:")).chain([String::new()]).collect())
 }
 
-/// The primary gives a node that has too many batches open one slot at a time, so unpaced markers held its clients' writes for seconds.
+/// A compaction writes marker batches to the log, and must pace them. The primary gives a node with too many
+/// open batches only one slot at a time, so a flood of markers would delay its clients' writes for seconds.
 #[test]
 fn a_write_waits_behind_few_markers_of_a_compaction_under_pbft() {
     let cluster = Cluster::init_pbft("compact-pbft", 4, 0).with("log", "flush_delay", "20ms");

@@ -45,7 +45,8 @@ fn correct_members_report_what_each_attack_does() {
     assert!(found.contains(&Violation::InvalidShard) && found.contains(&Violation::InvalidEncoding));
 }
 
-/// The canary `hb-no-conf` shows that the same schedule never ends without CONF.
+/// The deliberate bug (canary) `hb-no-conf` shows that the same schedule never ends without the CONF phase of
+/// binary agreement.
 #[test]
 fn the_split_attack_reaches_a_real_coin_and_fails_there() {
     for (seed, nodes) in (0..12).zip([4, 4, 7].into_iter().cycle()) {

@@ -26,7 +26,7 @@ pub trait Model: Sized + 'static {
     /// The state after an action, or `None` if the action does not count as a separate step.
     fn after(&self, last: &Self::State, action: Self::Action) -> Option<Self::State>;
     /// Describes a state for a failure report.
-    fn tell(&self, state: &Self::State) -> String;
+    fn describe(&self, state: &Self::State) -> String;
 }
 
 /// The result of an exploration.
@@ -54,8 +54,8 @@ impl Report {
 
     /// Panics if a property was violated, or if one of the expected conditions was never reached.
     pub fn assert_safe(&self, expected_conditions: &[&str]) {
-        if let Some((property, way)) = &self.broken {
-            panic!("{property} does not hold:\n{}", way.join("\n"));
+        if let Some((property, trace)) = &self.broken {
+            panic!("{property} does not hold:\n{}", trace.join("\n"));
         }
         let missing: Vec<_> =
             expected_conditions.iter().filter(|name| !self.reached.contains(**name)).collect();
@@ -71,7 +71,7 @@ fn hash(state: &impl Hash) -> u64 {
 
 /// Visits every reachable state, and stops early if a property is violated.
 pub fn explore<M: Model>(model: &M) -> Report {
-    let begun = Instant::now();
+    let started = Instant::now();
     let first = model.first();
     // Maps the hash of each state to the hash of its predecessor.
     let mut seen: HashMap<u64, u64> = HashMap::from([(hash(&first), 0)]);
@@ -98,7 +98,7 @@ pub fn explore<M: Model>(model: &M) -> Report {
                 seen.insert(name, before);
                 look(model, &after, &mut report.reached);
                 if let Some(broken) = M::PROPERTIES.iter().find(|(_, holds)| !holds(model, &after)) {
-                    report.broken = Some((broken.0, way(model, &seen, name)));
+                    report.broken = Some((broken.0, actions_to(model, &seen, name)));
                     break;
                 }
                 next.push(after);
@@ -110,7 +110,7 @@ pub fn explore<M: Model>(model: &M) -> Report {
         report.depth += u64::from(!next.is_empty());
         frontier = next;
     }
-    (report.states, report.took) = (seen.len(), begun.elapsed());
+    (report.states, report.took) = (seen.len(), started.elapsed());
     report
 }
 
@@ -121,7 +121,7 @@ fn look<M: Model>(model: &M, state: &M::State, reached: &mut BTreeSet<&'static s
 }
 
 /// The actions that lead to a state. They are found by replaying the path.
-fn way<M: Model>(model: &M, seen: &HashMap<u64, u64>, last: u64) -> Vec<String> {
+fn trace<M: Model>(model: &M, seen: &HashMap<u64, u64>, last: u64) -> Vec<String> {
     let mut names: Vec<u64> = std::iter::successors(Some(last), |name| seen.get(name).copied()).collect();
     names.reverse();
     let mut state = model.first();
@@ -132,7 +132,7 @@ fn way<M: Model>(model: &M, seen: &HashMap<u64, u64>, last: u64) -> Vec<String> 
             (hash(&after) == name).then_some((action, after))
         });
         let (action, after) = step.expect("it was gone before");
-        actions.push(format!("{action:?}\n{}", model.tell(&after)));
+        actions.push(format!("{action:?}\n{}", model.describe(&after)));
         state = after;
     }
     actions

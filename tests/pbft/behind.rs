@@ -174,8 +174,8 @@ fn the_same_snapshot_is_requested_while_it_is_being_installed() {
     }
 }
 
-/// All replicas take snapshots at the same slots. These follow from the log, so a replica that was away
-/// cannot know them.
+/// All replicas take snapshots at the same slots. Those slots depend on the log's contents, so a replica that
+/// was away cannot know them.
 #[test]
 fn large_values_trigger_snapshots_and_a_lagging_replica_gets_one() {
     let (snapshot_bytes, value) = (1_000, [7; 100]);

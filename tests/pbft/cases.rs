@@ -1,6 +1,9 @@
 //! Short scripted PBFT scenarios on a `Table`, a group of replicas whose messages and time the test controls.
 //! Each checks one rule of the protocol that a classic bug would break. `tests/canaries` switches those bugs
 //! on and runs the scenarios again.
+//!
+//! A batch's *origin* is the node or client that submitted it. A *complaint* reports a timeout without
+//! leaving the view. `docs/internals/hazards.md` lists the hazards.
 
 use quorate_consensus::pbft::Options;
 use quorate_consensus::{FaultKind, Input};
@@ -63,7 +66,7 @@ fn pass_with(table: &mut Table, time: Duration, mut read: impl FnMut(usize, Enve
     }
 }
 
-/// Aardvark 4.3: each request has its own timer, which later requests do not reset (B14).
+/// Aardvark 4.3: each request has its own timer, which later requests do not reset (hazard B14).
 #[test]
 pub fn new_requests_do_not_excuse_that_an_old_one_waits() {
     let mut table = table();
@@ -82,7 +85,8 @@ pub fn new_requests_do_not_excuse_that_an_old_one_waits() {
     assert!(View(0) < view, "the primary still leads after {:?}", table.now);
 }
 
-/// "Doubles its time-out": the timeout doubles after each view that made no progress (TOCS 2002, 4.5.2; B14).
+/// "Doubles its time-out": the timeout doubles after each view that made no progress (TOCS 2002, 4.5.2;
+/// hazard B14).
 #[test]
 pub fn the_timeout_doubles_while_views_commit_nothing() {
     let mut table = table();
@@ -151,8 +155,8 @@ pub fn a_primary_that_times_out_alone_resigns_in_the_end() {
     assert!(table.replicas.iter().all(|replica| View(0) < replica.core.view() && replica.core.is_active()));
 }
 
-/// "If a replica receives a set of f+1 valid view-change messages ... it sends a view-change ... even if its timer has not expired"
-/// (TOCS 2002, 4.5.2; B14).
+/// "If a replica receives a set of f+1 valid view-change messages ... it sends a view-change ... even if its
+/// timer has not expired" (TOCS 2002, 4.5.2; hazard B14).
 #[test]
 pub fn whoever_hears_that_f_plus_one_have_left_leaves_too() {
     let mut table = table();
@@ -177,7 +181,7 @@ pub fn whoever_hears_that_f_plus_one_have_left_leaves_too() {
     assert_eq!(table.replicas[1].core.view(), View(1), "it stays in a view that f + 1 have left");
 }
 
-/// An executed request is not ordered again, whichever node submits it (TOCS 2002, 4.2; B15).
+/// An executed request is not ordered again, whichever node submits it (TOCS 2002, 4.2; hazard B15).
 #[test]
 pub fn an_executed_request_is_not_ordered_again() {
     let mut table = table();
@@ -206,9 +210,10 @@ fn leaves_no_trace(said: impl Fn(u64) -> Vec<Message>) {
     assert_eq!(table.replicas[2].core.held(), before, "a liar fills memory");
 }
 
-/// "A certificate with 2f+1 checkpoint messages ... with the same sequence number n and the same digest" (TOCS 2002, 4.3; B10).
+/// "A certificate with 2f+1 checkpoint messages ... with the same sequence number n and the same digest"
+/// (TOCS 2002, 4.3; hazard B10).
 #[test]
-pub fn words_of_different_states_make_no_checkpoint_stable() {
+pub fn votes_for_different_states_make_no_checkpoint_stable() {
     let (mut table, slot) = (table(), Slot(options().checkpoint_every));
     let mut state = None;
     // All replicas execute up to the checkpoint, but none receives the others' checkpoint messages.
@@ -236,7 +241,7 @@ pub fn words_of_different_states_make_no_checkpoint_stable() {
     assert_eq!(hear(1, vote.digest), slot, "three of four");
 }
 
-/// "n is between a low water mark h and a high water mark H" (TOCS 2002, 4.2; B9).
+/// "n is between a low water mark h and a high water mark H" (TOCS 2002, 4.2; hazard B9).
 #[test]
 pub fn slots_beyond_the_window_leave_no_trace() {
     leaves_no_trace(|far| {
@@ -247,7 +252,7 @@ pub fn slots_beyond_the_window_leave_no_trace() {
     });
 }
 
-/// Votes for a view that has not begun are dropped, and requested again once it has (B18).
+/// Votes for a view that has not begun are dropped, and requested again once it has (hazard B18).
 #[test]
 pub fn votes_of_later_views_leave_no_trace() {
     leaves_no_trace(|far| {
@@ -256,7 +261,7 @@ pub fn votes_of_later_views_leave_no_trace() {
     });
 }
 
-/// "The new primary ... null request" (TOCS 2002, 4.4; B8): the slots after a gap are executed.
+/// "The new primary ... null request" (TOCS 2002, 4.4; hazard B8): the slots after a gap are executed.
 #[test]
 pub fn holes_of_a_new_view_are_filled() {
     let mut table = table();
@@ -311,7 +316,8 @@ fn prepared_upon(table: &mut Table, message: Message) -> Vec<Vote> {
     votes.flatten().collect()
 }
 
-/// "The signatures in the request and the pre-prepare message are correct" (Castro and Liskov 1999, 4.2; B17).
+/// "The signatures in the request and the pre-prepare message are correct" (Castro and Liskov 1999, 4.2;
+/// hazard B17).
 #[test]
 pub fn a_batch_that_its_origin_did_not_sign_is_not_accepted() {
     let mut table = table();
@@ -321,7 +327,8 @@ pub fn a_batch_that_its_origin_did_not_sign_is_not_accepted() {
     assert_eq!(prepared_upon(&mut table, pre_prepare(&batch)).len(), 1);
 }
 
-/// "It has not accepted a pre-prepare message for view v and sequence number n containing a different digest" (TOCS 2002, 4.3; B17).
+/// "It has not accepted a pre-prepare message for view v and sequence number n containing a different digest"
+/// (TOCS 2002, 4.3; hazard B17).
 #[test]
 pub fn of_two_pre_prepares_for_a_slot_the_first_counts() {
     let two = |table: &Table| {
@@ -486,7 +493,8 @@ fn a_client_that_understates_growth_fills_no_store_beyond_its_limit() {
     assert!(states.iter().all(|state| *state == states[0]));
 }
 
-/// "Backups accept a new-view message ... if the view-change messages it contains are valid for view v+1" (TOCS 2002, 4.5.2; B6).
+/// "Backups accept a new-view message ... if the view-change messages it contains are valid for view v+1"
+/// (TOCS 2002, 4.5.2; hazard B6).
 #[test]
 pub fn a_new_view_of_forged_view_changes_does_not_begin() {
     let mut table = table();

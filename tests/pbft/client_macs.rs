@@ -1,5 +1,6 @@
 //! Clients that authenticate their batches with one MAC per replica (`group.client_auth = "mac"`), and the
-//! attacks that this allows.
+//! attacks that this allows. In the *big MAC* attack, a client's MACs are valid for the primary but not for
+//! the backups.
 
 use super::clients::{CLIENT, Group, LONG, REPLICAS, batch, batch_of, key};
 use quorate_consensus::{FaultKind, Input, RefusalKind, pbft};
@@ -261,8 +262,8 @@ fn what_some_hear_and_others_do_not_is_executed_by_all_or_by_none() {
     assert!(0 < views, "some of it cost views");
 }
 
-/// A batch with an old sequence number has no effect, and is accepted without a MAC. Its `min_pending` must
-/// not stop the replicas from replying.
+/// A batch with an old sequence number has no effect, and is accepted without a MAC. Its `min_pending`, the
+/// lowest sequence number that the client still awaits, must not stop the replicas from replying.
 #[test]
 fn a_primary_cannot_say_for_a_client_that_it_has_its_answer() {
     let mut group = group();

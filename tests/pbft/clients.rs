@@ -1,5 +1,9 @@
 //! Attacks of clients on a PBFT group. The group has four real cores, whose messages arrive at once and whose
 //! writes are durable at once.
+//!
+//! A batch's *origin* is the client or node that submitted it, and an origin's *share* is the number of
+//! batches that it may have open. A *big MAC* client tries to disrupt the group with badly authenticated
+//! batches.
 
 use quorate_consensus::pbft::{Options, Pbft, Setup};
 use quorate_consensus::{

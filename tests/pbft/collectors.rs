@@ -201,7 +201,7 @@ fn a_collector_waits_once_for_a_silent_voter_and_again_soon_after_it_is_back() {
 
 /// The collector then knows that all replicas have accepted the slot, but cannot prove it to the others.
 #[test]
-pub fn a_vote_without_tags_ends_the_fast_path() {
+pub fn a_vote_without_macs_ends_the_fast_path() {
     let mut table = fast_table();
     let began = table.now;
     order(&mut table, 1, |from, mut envelope| {

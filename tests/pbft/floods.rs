@@ -1,5 +1,6 @@
 //! Scripted scenarios of message floods: which replicas are blocked, which are not, and what happens to a
-//! blocked primary (`protocol::pbft::floods`).
+//! blocked primary (`protocol::pbft::floods`). A replica *blocks* a peer for a while if that peer sends too
+//! many useless messages.
 
 use super::cases::{everybody, options};
 use super::fast::executed;
@@ -199,8 +200,9 @@ fn a_replica_whose_votes_are_several_views_late_is_not_blocked() {
     assert_eq!(blocked(&table, 1), [3], "unless it begins anew with each of them");
 }
 
-/// A replayed read marker is ordered again, because a restarted replica may be waiting for it. Without a
-/// limit, replays would fill their origin's share.
+/// A read marker is an empty batch whose slot orders a node's reads. A replayed one is ordered again, because
+/// a restarted replica may be waiting for it. Without a limit, replays would use up the batches that its node
+/// may have open.
 #[test]
 fn replayed_markers_take_few_slots() {
     let mut table = acquainted(4, &options());

@@ -1,5 +1,6 @@
 //! Primaries that are silent, slow or unfair without ever sending a false message. Each must be replaced, and
-//! the clients of every node must be served.
+//! the clients of every node must be served. A *complaint* is a replica's report that it has timed out in the
+//! current view.
 
 use quorate_core::base::{Body, Instant, NodeId, NodeSet, Prng};
 use quorate_core::crypto::Signature;

@@ -1,4 +1,5 @@
-//! Small batches of greedy members share the rounds of a busy origin.
+//! While one node submits large batches, the primary holds back the tiny batches of other nodes and sends
+//! them in the same *round* (pre-prepare message). So greedy nodes cannot force extra rounds.
 
 use super::cases::{everybody, options};
 use quorate_core::wire::pbft::Message;

@@ -48,8 +48,9 @@ fn call_without_waiting(redis: &mut Redis, command: &[Vec<u8>]) -> String {
     if queued == "+QUEUED" { replies[1..replies.len() - 1].to_string() } else { queued }
 }
 
-/// `$name` is a word from `word`, `a|b` is one of the two, `?` begins an optional part, and `,` joins the words of one part.
-/// `LSET` gets no huge index, because Redis truncates it to 32 bits in a short list.
+/// Templates of random commands. `$name` is a word from `word`, `a|b` is one of the two, `?` begins an
+/// optional part, and `,` joins the words of one part. `LSET` gets no huge index, because Redis truncates it
+/// to 32 bits in a short list.
 const LISTS: &str = "LPUSH|RPUSH|LPUSHX|RPUSHX $l $e ?$e,$e; LPUSH|RPUSH $l $e $e $e; LPOP|RPOP $l ?$n; LLEN $l; \
     LRANGE $l $i $i; LINDEX $l $i; LSET $l $j $e; LINSERT $l BEFORE|after $e $e; LREM $l $i $e; LTRIM $l $n $i; \
     LPOS $l $e ?RANK,$i ?COUNT,$n ?MAXLEN,$n; LMOVE $l $l LEFT|RIGHT left|right; RPOPLPUSH $l $l; \

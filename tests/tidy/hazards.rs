@@ -5,7 +5,8 @@ use super::{hold, tells_apart};
 
 const LIST: &str = include_str!("../../docs/internals/hazards.md");
 
-/// The ids in a line. Those of no protocol count only beside the word "hazard", because such names also stand for metrics and conditions.
+/// Returns the hazard ids that a line cites. The letters S, L and A count only on a line with the word
+/// "hazard", because metrics and conditions have such names too.
 fn cited(line: &str) -> impl Iterator<Item = &str> {
     let (text, letters) = if line.to_lowercase().contains("hazard") {
         (line, "RMBHSLA")

@@ -1,9 +1,11 @@
-//! Only decoding and replay know the feature levels below `level::MINIMUM`. All other code runs behind the gate of `level::is_served`.
+//! Checks that only decoding and replay name the feature levels below `level::MINIMUM`. All other code runs
+//! only once `level::is_served` holds.
 
 use super::source::File;
 use super::{hold, tells_apart};
 
-/// A comparison with `CAPACITY` also asks whether a level is below it.
+/// The constants that may not be named. `CAPACITY` is among them, because a comparison with it asks whether a
+/// level is below the minimum.
 const OLD_LEVELS: &[&str] = &["FIRST", "TRANSACTIONS", "GROUPS", "METERING", "CAPACITY"];
 
 /// The beginnings of the paths that may name them.

@@ -1,9 +1,11 @@
-//! Jobs that have one implementation, and the signs of a second one.
+//! Checks that common jobs, such as parsing RESP replies, are implemented only once, by looking for text that
+//! betrays a second implementation.
 
 use super::source::File;
 use super::{hold, tells_apart};
 
-/// Text that gives a job away, the ends of the paths that may contain it, and what to use elsewhere.
+/// For each job: the text that betrays an implementation of it, the path suffixes of the files that may
+/// contain that text, and what to use elsewhere.
 const JOBS: &[(&[&str], &[&str], &str)] = &[
     (
         &["std::fs::rename(", "io::rename(", ".persist(", ".persist_noclobber("],

@@ -174,8 +174,9 @@ const SIMULATED: &[&str] = &[
 
 fn simulated_code_uses_the_environment(file: &File) -> Vec<String> {
     let path = file.module().and(file.path.strip_prefix("src/")).unwrap_or_default();
-    // One file starts the thread on which healing runs. The other loads snapshots at startup, where the simulator has its own `Snapshots`.
-    // The simulator replaces the backup's directory. Only a restore reads key files, and downloads in parallel.
+    // The exempt files. `healing/mod.rs` starts the thread on which healing runs. `load.rs` loads snapshots
+    // at startup, where the simulator has its own `Snapshots`. Among the backup's files, the simulator
+    // replaces the destination directory, and only a restore reads key files and downloads in parallel.
     let outside = ["destination.rs", "objects.rs", "mod.rs"];
     if ["control/healing/mod.rs", "replica/snapshot_files/load.rs"].contains(&path)
         || path.strip_prefix("control/backup/continuous/").is_some_and(|name| outside.contains(&name))

@@ -1,6 +1,6 @@
 //! Checks that each of the simulator's property checkers is shown to fail when its property is violated. The
-//! evidence is a canary (`tests/canaries/table.rs`), or a unit test that gives the checker a violating
-//! history (`violates`).
+//! evidence is a deliberate bug that it detects (`tests/canaries/table.rs`), or a unit test that gives the
+//! checker a violating history (`violates`).
 
 use super::source::{File, root, tree};
 use super::{hold, tells_apart};

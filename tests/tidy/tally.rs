@@ -1,4 +1,4 @@
-//! The gate's verdict: `scripts/check-tally` on sample logs.
+//! Tests `scripts/check-tally`, which turns a log of the test run into a verdict, on sample logs.
 
 use std::process::Command;
 

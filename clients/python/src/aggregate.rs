@@ -12,7 +12,8 @@ fn invalid(message: String) -> PyErr {
     error::to_python(Error::InvalidArgument(message))
 }
 
-/// Mixing, clipping, adaptive clipping, the size of a bucket, the seed, and the trusted vector.
+/// The preprocessing options of `Pipeline`: nearest-neighbour mixing, the clipping norm, adaptive robust
+/// clipping, the bucket size, the seed of the bucket shuffle, and the index of the trusted vector.
 type Stages = (bool, Option<f64>, bool, usize, u64, usize);
 
 /// Borrows each vector's values. The `Layout` converts or refuses those that cannot be read in place.

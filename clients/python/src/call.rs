@@ -60,7 +60,8 @@ impl Call {
 }
 
 impl Drop for Call {
-    /// An unfinished future may hold the last handle of its engine.
+    /// Drops an unfinished future without the interpreter lock. It may hold the last handle of its engine,
+    /// whose shutdown can wait for a Python state machine.
     fn drop(&mut self) {
         if let Some(future) = lock(&self.0).take() {
             Python::attach(|py| py.detach(|| drop(future)));

@@ -44,6 +44,7 @@ impl<'py> IntoPyObject<'py> for StoreReply {
 pub struct Engine {
     /// `None` only while this is dropped.
     engine: Option<ConsensusEngine>,
+    /// The id of the process that created the engine, to detect a fork.
     process: u32,
 }
 
@@ -124,6 +125,8 @@ impl Engine {
             engine.append_entries(&leader_id, term, prev_log.0, prev_log.1, entries, leader_commit).await
         })
     }
+    /// Runs the store command `name`, such as `MODEL.CREATE`, on `key`. With `is_bound`, a new model lets
+    /// each node push for one worker only.
     fn store_call(
         &self,
         py: Python<'_>,

@@ -36,7 +36,8 @@ impl Machine {
     }
 }
 
-/// The adapter turns the exceptions of commands and queries into replies. After any other the replica cannot go on, so its node fails.
+/// Prints a Python exception and fails the node. The adapter turns the exceptions of commands and queries
+/// into replies, but after any other exception the replica cannot go on.
 fn fail(method: &str, error: &PyErr) -> ! {
     Python::attach(|py| error.display(py));
     std::panic::resume_unwind(Box::new(format!("the state machine's {method} raised {error}")))

@@ -1,4 +1,5 @@
-//! The flags of `bench` for a cluster that runs already, and for several generators.
+//! The flags of `bench` for a cluster that is already running, and for several load generators. An *agent* is
+//! a `quorate bench agent` process that generates load on another host.
 
 use super::BenchArgs;
 use crate::error::LoadError;
@@ -63,6 +64,7 @@ impl Remote {
             .then(|| format!("{}bench:", self.prefix.as_deref().unwrap_or_default()))
     }
 
+    /// Returns the generator threads and agents that share the load.
     pub fn team(&self) -> Result<Team, LoadError> {
         let with_port = |typed: &String| {
             if typed.trim().is_empty() || typed.contains(':') {
@@ -92,7 +94,8 @@ impl BenchArgs {
         self.remote.config.as_deref()
     }
 
-    /// Fills in what the flags leave open. Without `--endpoints`, the load goes to those of the nodes that answer.
+    /// Uses a running cluster's admin addresses, password and TLS trust wherever the flags give none. Without
+    /// `--endpoints`, the load goes to the client ports of the nodes that answer.
     pub fn aim_at(
         &mut self,
         admins: Vec<String>,

@@ -22,27 +22,31 @@ const NEVER_SENT: &str = "never sent: the server was too slow or unreachable";
 /// The measured time.
 #[derive(Clone, Copy)]
 struct Window {
+    /// The start of the measured time.
     measure: Instant,
     end: Instant,
     closed_loop: bool,
 }
 
 impl Window {
-    /// Whether a command counts that was due `at` and ended `now`. A closed loop sends nothing while it waits, so a stall that begins in
-    /// the warm-up shows only in the commands sent before it.
+    /// Whether to count a command that was due `at` and ended `now`. An open loop counts the commands that
+    /// were due in the measured time. A closed loop also counts those that were sent in the warm-up and ended
+    /// after it: it sends nothing while it waits, so only they show a stall that began in the warm-up.
     fn counts(self, at: Instant, now: Instant) -> bool {
         at < self.end && self.measure <= if self.closed_loop { now } else { at }
     }
 }
 
 impl Measured {
+    /// Records a latency of `time` for `count` commands.
     fn waited(&mut self, kind: Kind, time: Duration, count: u64) {
         if 0 < count {
             self.recorder.latency_of(kind, time.as_nanos() as u64, count);
         }
     }
 
-    /// These commands were never drawn, so they have no kind.
+    /// Records `count` commands that were due but never sent, as errors with a latency of `time`. They were
+    /// never generated, so they have no kind.
     fn never_sent(&mut self, time: Duration, count: u64) {
         self.recorder.latency(time.as_nanos() as u64, count);
         self.unanswered += count;
@@ -63,7 +67,8 @@ impl Generator<'_> {
         let (hits, misses) = connection.replies.take_hits_and_misses();
         let (mut errors, mut indeterminate) = (replies.errors as u64, replies.indeterminate as u64);
         let (mut ok, bad) = (replies.ok as u64, errors + indeterminate);
-        // With reads in the mix, only the history recorder knows which replies belong to writes.
+        // The recovery time ends at the first successful write. With reads in the mix, only the history
+        // recorder knows which replies belong to writes, so it is not measured here.
         let killed_at = match self.plan.read_percent {
             0 => Instant(self.killed_at.load(Ordering::Relaxed)),
             _ => Instant::ZERO,
@@ -145,8 +150,8 @@ impl Generator<'_> {
         };
         let (deal, connection) = (Deal::of(self.plan), index as u64);
         let warm_up = timetable.due_before(self.plan.warm_up, 0);
-        let first = self.connections[index].issued.max(deal.fallen(connection, warm_up));
-        let end = deal.fallen(connection, self.due);
+        let first = self.connections[index].issued.max(deal.count_due(connection, warm_up));
+        let end = deal.count_due(connection, self.due);
         let step = end.saturating_sub(first).div_ceil(BACKLOG_GROUPS_MAX).max(1);
         for nth in (first..end).step_by(step as usize) {
             let due = self.start.after(timetable.due_at(deal.number(connection, nth)));

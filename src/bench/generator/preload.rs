@@ -1,6 +1,6 @@
 //! Writes every key once before the load starts, so that reads find values.
 //!
-//! It uses the load's own connections, which is the only way through a native client.
+//! It uses the load's own connections, because a native client can be reached in no other way.
 
 use super::{Generator, Observer, reader};
 use crate::error::GenerateError;
@@ -56,7 +56,8 @@ impl Generator<'_> {
             match waiting {
                 _ if observer.is_interrupted() => return Err(GenerateError::Interrupted),
                 None if done == self.plan.keys || self.timeout / 2 <= stuck_for => break,
-                // A late reply would be taken for the reply to a measured command.
+                // Fail instead of starting the load, because a late reply would be mistaken for the reply to
+                // a measured command.
                 Some(index) if 2 * self.timeout <= stuck_for => {
                     let endpoint = self.endpoints[self.connections[index].endpoint].clone();
                     let why = format!("no reply for {} s while preloading the keys", stuck_for.as_secs());

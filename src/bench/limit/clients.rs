@@ -13,11 +13,12 @@ const REPLY: &[u8] = b"+OK\r\n";
 
 struct Client {
     fd: Fd,
-    /// The bytes received of an incomplete command.
+    /// The number of bytes received so far of an incomplete command.
     rest: usize,
     /// The number of replies that are due to it.
     owed: usize,
     sending: bool,
+    /// An empty vector that is reused for the next send.
     parts: Vec<Bytes>,
     /// The number of its commands in the batch being collected.
     gathered: usize,
@@ -25,7 +26,9 @@ struct Client {
 
 /// Commands that went to the other processes together.
 struct Batch {
+    /// The stream offset at which the batch ends.
     end: u64,
+    /// The index of each client with commands in the batch, and the number of those commands.
     clients: Vec<(usize, usize)>,
 }
 
@@ -37,6 +40,7 @@ pub(super) struct Clients {
     /// The clients that have commands in `stream`.
     gathering: Vec<usize>,
     batches: VecDeque<Batch>,
+    /// `PREBUILT_REPLIES` copies of `REPLY`.
     replies: Bytes,
 }
 

@@ -18,7 +18,7 @@ const WRITES_FROM: u64 = 1 << 48;
 pub(super) struct Log {
     file: FileId,
     offset: u64,
-    /// Filled from the front; the last is being filled.
+    /// The buffers that are not yet being written, oldest first.
     gathering: VecDeque<Buffer>,
     appended: u64,
     /// Where each outstanding write ends, and whether it is done; oldest first.

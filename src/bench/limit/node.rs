@@ -1,6 +1,8 @@
 //! One process of the hardware baseline. It sends and stores the bytes that a replicated write requires, with
 //! no terms, MACs, checks or store. The modules `raft` and `pbft` define the message patterns and when
 //! clients get replies.
+//!
+//! All client commands form one byte *stream*, and offsets into it take the place of log indexes.
 
 use super::clients::Clients;
 use super::log::Log;
@@ -14,8 +16,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// The I/O token of the listener. Other socket tokens hold the index of a client or link in their low 32
+/// bits.
 const ACCEPT: u64 = u64::MAX;
+/// The token bit that marks a send.
 pub(super) const SENDING: u64 = 1 << 40;
+/// The token bit that marks a link to another process, as opposed to a client.
 const LINK: u64 = 1 << 41;
 
 /// The settings of a baseline process.
@@ -91,8 +97,9 @@ pub(super) struct Link {
     pub(super) sending: bool,
     /// The offsets that the peer has reported.
     pub(super) offsets: Steps,
-    /// The start of an incomplete message, and the number of its command bytes received so far.
+    /// The header bytes received so far of an incomplete message.
     pub(super) partial: Vec<u8>,
+    /// The number of that message's command bytes received so far.
     pub(super) commands: usize,
 }
 
@@ -147,6 +154,7 @@ pub fn run(options: NodeOptions, announce: impl FnOnce(&str, Stop)) -> Result<()
     Ok(())
 }
 
+/// Wraps a value as an I/O token.
 pub(super) fn name(value: u64) -> Token {
     Token { agent: 0, value }
 }
@@ -187,6 +195,7 @@ impl Node {
         });
     }
 
+    /// Handles one I/O completion.
     fn take(&mut self, completion: Completion) -> Result<(), NodeError> {
         let value = completion.token.value;
         let (is_link, index) = (value & LINK != 0, (value & 0xffff_ffff) as usize);
@@ -274,7 +283,8 @@ impl Node {
         }
     }
 
-    /// Returns the highest offset that `enough` processes have reached in a step, which may include this one.
+    /// Returns the highest offset that at least `enough` processes, counting this one, have reached in a
+    /// step.
     pub(super) fn reached(&self, step: Step, enough: usize) -> u64 {
         let all = self.links.iter().map(|link| &link.offsets).chain([&self.offsets]);
         let mut all: Vec<u64> = all.map(|offsets| offsets[step as usize]).collect();

@@ -83,12 +83,12 @@ impl Node {
 
     /// Prepares the next vote, and notes how much of the log must be durable before it is sent.
     fn compose(&mut self) {
-        let brought = match self.primary() {
+        let assigned = match self.primary() {
             Some(primary) => primary.offsets[Step::Assigned as usize],
             None => self.assign(),
         };
-        if self.offsets[Step::Stored as usize] < brought {
-            self.pending_vote.message = Some(Message::new(Step::Stored, brought, None));
+        if self.offsets[Step::Stored as usize] < assigned {
+            self.pending_vote.message = Some(Message::new(Step::Stored, assigned, None));
         }
         self.pending_vote.until = self.log.as_ref().map_or(0, Log::appended);
     }

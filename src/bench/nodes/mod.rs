@@ -1,4 +1,5 @@
-//! Collects the nodes' own measurements during a load, and uses them to explain its latencies.
+//! Collects the nodes' own measurements during a load, and uses them to explain its latencies. A *stage* is
+//! one timed step of a batch's path through a node, such as the log append or the sync.
 
 mod tail;
 mod threads;
@@ -35,7 +36,7 @@ pub struct StageReport {
     pub p99_at_most_us: Option<u64>,
 }
 
-/// The part of a result for which the released `Report` has no fields.
+/// The measurements of a run that are kept outside `Report`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Details {
     pub nodes: Vec<Node>,
@@ -45,7 +46,7 @@ pub(crate) struct Details {
     pub generators: Vec<(String, f64)>,
     /// The recall of a vector search, and the number of neighbours that it refers to.
     pub recall: Option<(f64, usize)>,
-    /// Why nodes are missing.
+    /// Warnings for the report, such as why a node's measurements are missing.
     pub gaps: Vec<String>,
 }
 
@@ -62,16 +63,18 @@ pub(crate) struct Node {
     /// Its role in group 1 at the end.
     pub role: String,
     pub resident_bytes: u64,
-    /// In the order of `Stage::names`.
+    /// The latencies of each stage, in the order of `Stage::names`.
     pub stages: [Series; Stage::ALL.len() + 1],
-    /// Each probe's peer and microseconds.
+    /// The round-trip times that the node measured, each as a peer's id and microseconds.
     pub round_trips: Vec<(u64, f64)>,
+    /// The node's elections, snapshots and stalls, each with its kind and period.
     pub events: Vec<(String, Range<f64>)>,
 }
 
-/// One stage on one node.
+/// The latencies of one stage on one node, over time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Series {
+    /// The tag of its lines in `stages.hlog`.
     tag: String,
     /// Each interval's histogram, as alternating nanoseconds and counts.
     intervals: Vec<(Range<f64>, Vec<u64>)>,
@@ -197,7 +200,8 @@ impl Details {
         limit.into_iter().chain(self.gaps.iter().cloned()).collect()
     }
 
-    /// Further rows of the report. Nodes on this machine need none of their own.
+    /// Returns further rows of the report. `lists_nodes` adds a row about each node's host, which a local
+    /// cluster does not need.
     pub fn rows(&self, lists_nodes: bool) -> Vec<(&'static str, String)> {
         let mut rows =
             Vec::from_iter(self.recall.map(|(share, k)| {

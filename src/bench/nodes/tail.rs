@@ -1,4 +1,5 @@
-//! Names the nodes and stages that stand out, by comparing each node with the others.
+//! Explains a run's tail latency by comparing each node with the others, and naming the nodes and stages that
+//! are much slower. A *stage* is one timed step of a batch's path through a node, such as the log sync.
 
 use super::{Node, quantile};
 use crate::units::duration;
@@ -6,7 +7,8 @@ use quorate_core::base::Arrange;
 use quorate_runtime::meter::Stage;
 
 const FINDINGS_MAX: usize = 3;
-/// One pause on the other nodes hides a slow node at p99, but not at the median.
+/// The percentiles that are compared. The median is included because one pause on the other nodes hides a
+/// slow node at p99.
 const PERCENTILES: [f64; 2] = [99.0, 50.0];
 
 /// A stage that timed fewer than one in this many of the load's batches has timed only background work, such
@@ -17,10 +19,12 @@ pub(crate) struct Finding {
     pub node: u64,
     pub stage: Stage,
     pub text: String,
-    /// What it adds to a batch on average, in microseconds.
+    /// The latency by which findings are ranked, in microseconds: the stage's mean, a slow link's round trip,
+    /// or the p99 if no node stands out.
     pub cost: f64,
 }
 
+/// Whether a latency is more than 2 ms above three times the `usual` one. Both are in microseconds.
 fn stands_out(us: f64, usual: f64) -> bool {
     3.0 * usual + 2e3 < us
 }
@@ -84,6 +88,7 @@ pub(super) fn explain(nodes: &[Node]) -> Vec<Finding> {
     if findings.is_empty() { longest.into_iter().collect() } else { findings }
 }
 
+/// Returns a finding for each link whose median round trip stands out against that of the fastest link.
 fn slow_links(nodes: &[Node]) -> Vec<Finding> {
     let mut links = Vec::new();
     for (a, b) in nodes.iter().enumerate().flat_map(|(at, a)| nodes[..at].iter().map(move |b| (a, b))) {
@@ -96,7 +101,8 @@ fn slow_links(nodes: &[Node]) -> Vec<Finding> {
     }
     let fastest = links.iter().map(|it| it.1).fold(f64::MAX, f64::min);
     links.retain(|it| stands_out(it.1, fastest));
-    // The end with more slow links is named, or else the one that leads less.
+    // Blame the end that has more slow links. On a tie, blame the one that has replicated fewer batches as a
+    // leader.
     let blame = |node: &Node| {
         (
             links.iter().filter(|it| it.0.iter().any(|end| end.id == node.id)).count(),

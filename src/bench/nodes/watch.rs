@@ -10,10 +10,11 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 const REPLY_WITHIN: Duration = Duration::from_secs(2);
-/// Nodes refresh their histograms once a second.
+/// The sampling period in seconds. Nodes refresh their histograms once a second.
 const PERIOD: f64 = 1.0;
-/// A longer run gets longer intervals.
+/// The maximum number of histogram intervals per stage. A longer run gets longer intervals.
 const INTERVALS_MAX: f64 = 300.0;
+/// The seconds between the `/livez` requests that detect a frozen node.
 const PROBE_PERIOD: f64 = 0.25;
 const EVENTS_MAX: usize = 10_000;
 
@@ -31,7 +32,7 @@ pub(crate) fn describe(admins: &[String]) -> Vec<Result<Value, String>> {
     in_parallel(admins, |admin| ask(&Client::new(admin, REPLY_WITHIN, None), admin, "/host"))
 }
 
-/// Its threads stop when it is dropped.
+/// The sampling threads, and a reference count by which they notice that the watcher was dropped and stop.
 pub(crate) struct Watcher(Vec<JoinHandle<Result<Node, String>>>, Arc<()>);
 
 impl Watcher {
@@ -70,12 +71,14 @@ impl Sample {
     fn number(&self, name: &str) -> f64 {
         self.0[name].as_f64().unwrap_or(0.0)
     }
-    /// When the node has read its histograms.
+    /// The time at which the node last refreshed the histograms in this sample.
     fn stages_at(&self) -> f64 {
         self.1 - self.number("stages_age")
     }
 }
 
+/// Samples one node for the `length` seconds of the measured time. `now` returns the seconds since that time
+/// began, which are negative during the warm-up.
 fn watch(
     admin: &str,
     length: f64,
@@ -127,7 +130,8 @@ fn watch(
 }
 
 impl Node {
-    /// A node does not notice that it was frozen while it slept, so a late answer counts as a stall too.
+    /// Records a stall if a request took much longer than the `fastest` so far. A node does not notice that
+    /// it was frozen while it slept, so it reports no such stall itself.
     fn add_silence(&mut self, wait: std::ops::Range<f64>, fastest: &mut f64) {
         *fastest = fastest.min(wait.end - wait.start);
         if *fastest + PROBE_PERIOD < wait.end - wait.start && self.events.len() < EVENTS_MAX {
@@ -149,6 +153,8 @@ impl Node {
         last
     }
 
+    /// Adds the latencies that each stage recorded between two samples, and the later sample's round-trip
+    /// times.
     fn add_interval(&mut self, before: &Sample, sample: &Sample) {
         for (name, series) in Stage::names().zip(&mut self.stages) {
             let read = |it: &Sample| {

@@ -1,9 +1,10 @@
-//! A TCP proxy that injects network faults between real processes, with a [`Shape`] for each directed link.
+//! A TCP proxy that injects network faults between real processes. Each directed link has a [`Shape`]: its
+//! latency, bandwidth and faults.
 //!
-//! A [`ProxyPort`] is a port that one node dials in place of another node. Its two directions are separate
-//! links, each with its own shape, which can be changed at any time (`control`). The proxy runs on one thread
-//! with one ring (`relay`). It operates on streams: it can delay, throttle, hold, cut off or corrupt a link's
-//! bytes, but never drops or reorders them within a connection.
+//! A [`ProxyPort`], or *detour*, is a port that one node dials in place of another node. Its two directions
+//! are separate links, each with its own shape, which can be changed at any time (`control`). The proxy runs
+//! on one thread with one io_uring (`relay`). It operates on streams: it can delay, throttle, hold, cut off
+//! or corrupt a link's bytes, but never drops or reorders them within a connection.
 
 pub mod control;
 pub mod profile;

@@ -37,8 +37,8 @@ pub fn parse(text: &str) -> Result<Shape, String> {
             ..Shape::default()
         });
     }
-    let wild = units::parse_duration(text).map(units::show_duration);
-    let shape = wild.and_then(|time| Shape::parse(&format!("latency={time},jitter={time}")).ok());
+    let delay = units::parse_duration(text).map(units::show_duration);
+    let shape = delay.and_then(|time| Shape::parse(&format!("latency={time},jitter={time}")).ok());
     shape.ok_or_else(|| {
         let names: Vec<&str> = PROFILES.iter().map(|profile| profile.name).collect();
         format!(

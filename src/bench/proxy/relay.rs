@@ -1,4 +1,8 @@
 //! [`Relay`]: the proxy's event loop, which accepts and dials connections, and delays and forwards their bytes.
+//!
+//! A *detour* is a proxy port that one node dials in place of another node. A *pair* is one proxied
+//! connection with its two sockets: side 0 is the node that dialled, and side 1 is the target. A *shape* is
+//! the latency, bandwidth and faults of one direction.
 
 use super::control::{self, LINE_MAX, LinkState, Request};
 use super::transit::{Item, Transit};
@@ -10,7 +14,8 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The kind of operation, in a token's highest byte. The low bits hold a 32-bit number and one direction bit.
+/// The kind of operation, in an I/O token's highest byte. The low bits hold a 32-bit connection number and
+/// one bit for the side.
 const ACCEPT: u64 = 1 << 56;
 const DIAL: u64 = 2 << 56;
 const RECEIVE: u64 = 3 << 56;
@@ -43,6 +48,7 @@ struct Route {
     detour: ProxyPort,
     listener: Fd,
     shapes: [Shape; 2],
+    /// The bytes forwarded in each direction.
     bytes: [u64; 2],
 }
 
@@ -68,6 +74,7 @@ struct End {
 
 /// A connection through the proxy.
 struct Pair {
+    /// The index into `Relay::routes`.
     route: usize,
     /// The end that dialled, and the target's end once it is connected.
     ends: Vec<End>,
@@ -160,6 +167,7 @@ impl<'a> Relay<'a> {
         self.driver.reap(&mut Vec::new());
     }
 
+    /// Dispatches one I/O completion by the kind in its token.
     fn take(&mut self, completion: Completion) {
         let value = completion.token.value;
         let number = (value >> 1) as u32;
@@ -273,6 +281,8 @@ impl<'a> Relay<'a> {
         }
     }
 
+    /// Sends the data from `side` whose arrival time has come to the other side. Then closes the pair if its
+    /// stream has ended, or resumes reading if there is space again.
     fn forward(&mut self, number: u32, side: usize, now: Instant) {
         let Some(pair) = self.pairs.get_mut(&number).filter(|pair| pair.ends.len() == 2) else { return };
         if pair.ending {
@@ -315,8 +325,8 @@ impl<'a> Relay<'a> {
         let mut next: Option<Instant> = None;
         for pair in self.pairs.values().filter(|pair| pair.ends.len() == 2) {
             for side in 0..2 {
-                let held = self.routes[pair.route].shapes[side].stall || pair.ends[1 - side].sending;
-                if let Some(at) = pair.ends[side].transit.next().filter(|_| !held) {
+                let is_blocked = self.routes[pair.route].shapes[side].stall || pair.ends[1 - side].sending;
+                if let Some(at) = pair.ends[side].transit.next().filter(|_| !is_blocked) {
                     next = Some(next.map_or(at, |next| next.min(at)));
                 }
             }
@@ -383,6 +393,7 @@ impl<'a> Relay<'a> {
         self.driver.submit(Op::Receive { fd }, of_pair(CONTROL_RECEIVE, number, 0));
     }
 
+    /// Handles bytes from a control connection, and answers each complete line.
     fn asked(&mut self, number: u32, buffer: BufferId, len: usize) {
         let bytes = self.driver.received(buffer, len).to_vec();
         self.driver.recycle(buffer);
@@ -403,6 +414,7 @@ impl<'a> Relay<'a> {
         self.send_answers(number);
     }
 
+    /// Handles a completed send to a control connection.
     fn answered(&mut self, number: u32) {
         if let Some(connection) = self.control_connections.get_mut(&number) {
             connection.sending = false;
@@ -436,6 +448,7 @@ fn token(value: u64) -> Token {
     Token { agent: 0, value }
 }
 
+/// Builds the I/O token for an operation on one side of a connection.
 fn of_pair(kind: u64, number: u32, side: usize) -> Token {
     token(kind | u64::from(number) << 1 | side as u64)
 }

@@ -25,7 +25,8 @@ pub enum Item {
 #[derive(Default)]
 pub struct Transit {
     queue: VecDeque<(Instant, Item)>,
-    held: usize,
+    /// The number of bytes in `queue`.
+    queued_bytes: usize,
     /// When the last chunk arrives.
     last: Instant,
     /// When the link is free again, if its bandwidth is limited.
@@ -43,7 +44,7 @@ impl Transit {
                     self.free = self.free.max(now).after(Duration::from_nanos(takes as u64));
                     leaves = self.free;
                 }
-                self.held += bytes.len();
+                self.queued_bytes += bytes.len();
                 Item::Bytes(flip(bytes, shape.flips, random))
             }
             Item::End => Item::End,
@@ -58,7 +59,7 @@ impl Transit {
         let items: Vec<Item> = self.queue.drain(..due).map(|(_, item)| item).collect();
         for item in &items {
             if let Item::Bytes(bytes) = item {
-                self.held -= bytes.len();
+                self.queued_bytes -= bytes.len();
             }
         }
         items
@@ -71,12 +72,12 @@ impl Transit {
 
     /// Whether reading from the sender must stop.
     pub fn is_full(&self) -> bool {
-        TRANSIT_BYTES_MAX <= self.held
+        TRANSIT_BYTES_MAX <= self.queued_bytes
     }
 
     /// Whether reading from the sender may resume.
     pub fn has_space(&self) -> bool {
-        self.held <= TRANSIT_BYTES_MAX / 2
+        self.queued_bytes <= TRANSIT_BYTES_MAX / 2
     }
 }
 

@@ -61,11 +61,13 @@ impl Faults {
     }
 }
 
-/// The scheduler of Miller et al. (2016, appendix A): it loses no message, and delays only one node at a time.
+/// Implements `--delay-leader` with the adversarial scheduler of Miller et al. (2016, appendix A): it loses
+/// no message, and delays only one node at a time.
 pub(crate) struct LeaderDelay {
+    /// The address of the proxy's control port.
     control: String,
     endpoints: Vec<String>,
-    /// The shape of the links that are not held back.
+    /// The network conditions of the links that are not held back.
     shape: Shape,
     capabilities: Capabilities,
 }
@@ -77,7 +79,7 @@ pub(crate) struct RunningDelay {
 }
 
 impl LeaderDelay {
-    /// `cluster` has a proxy whose links have this shape.
+    /// `cluster` must have a proxy, whose links have the network conditions `shape`.
     pub fn new(cluster: &Cluster, shape: Shape, capabilities: Capabilities) -> LeaderDelay {
         let control = cluster.control().expect("the cluster was started with a proxy").to_owned();
         LeaderDelay { control, endpoints: cluster.endpoints(), shape, capabilities }
@@ -86,9 +88,9 @@ impl LeaderDelay {
     pub fn start(self) -> RunningDelay {
         let (stop, stopped) = channel();
         let thread = std::thread::spawn(move || {
-            let (begun, mut victim) = (clock::monotonic(), None);
+            let (started, mut victim) = (clock::monotonic(), None);
             loop {
-                let next = self.choose(clock::monotonic().since(begun)).or(victim);
+                let next = self.choose(clock::monotonic().since(started)).or(victim);
                 if next != victim {
                     self.hold(next, true)?;
                     self.hold(std::mem::replace(&mut victim, next), false)?;
@@ -117,6 +119,7 @@ impl LeaderDelay {
         leader(&states, self.capabilities.submission == Submission::LeaderThenAll)
     }
 
+    /// Makes the proxy hold back everything that `node` sends or, without `stall`, deliver it again.
     fn hold(&self, node: Option<usize>, stall: bool) -> io::Result<()> {
         let Some(index) = node else { return Ok(()) };
         let request = format!("set {}>* {}", index + 1, Shape { stall, ..self.shape }.show());
@@ -127,7 +130,8 @@ impl LeaderDelay {
     }
 }
 
-/// The leader's index, given each node's term and whether it leads. Where leadership rotates, the view names it before it has sent anything.
+/// Returns the leader's index, given each node's term and whether it leads. With `rotates`, as in PBFT, the
+/// leader follows from the view number, so it is known before it has sent anything.
 fn leader(states: &[(u64, bool)], rotates: bool) -> Option<usize> {
     if rotates {
         let mut views: Vec<u64> = states.iter().map(|(view, _)| *view).collect();

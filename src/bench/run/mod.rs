@@ -1,5 +1,9 @@
 //! Runs a whole bench: starts a cluster or uses given endpoints, measures the machine, the load and the
 //! hardware baseline, and builds the report.
+//!
+//! The *hardware baseline* (`--limit`) is a set of processes that do only the disk writes and messages that
+//! any replicated write needs. The *uniform twin* is a comparison run with uniformly drawn keys and no
+//! bursts. *Busy* groups get load, and *idle* ones do not.
 
 pub(crate) mod faults;
 mod options;
@@ -69,7 +73,7 @@ pub(crate) enum Target {
         spread: bool,
         /// Further settings of the nodes, `KEY=VALUE`.
         set: Vec<String>,
-        /// The shape of every link between the nodes.
+        /// The simulated network conditions of every link between the nodes.
         wan: Option<Shape>,
         /// Send the load through a native client.
         native: bool,
@@ -95,7 +99,7 @@ pub type AsNative = fn(&NativeClient) -> Result<Box<dyn Driver>, LoadError>;
 /// A running cluster, given servers or the hardware baseline, which can take one load after another.
 pub(super) struct Testbed {
     options: Options,
-    under: SystemUnderTest,
+    system: SystemUnderTest,
     groups: Option<TopologyReport>,
     /// Whether the next load writes every key first.
     preload: bool,
@@ -106,15 +110,18 @@ pub(super) struct Testbed {
 /// The system under load.
 #[derive(Default)]
 struct SystemUnderTest {
+    /// The addresses that the load connects to.
     endpoints: Vec<String>,
     /// All nodes that never attack, whether loaded or not. Written keys are read back through them.
     all: Vec<String>,
     processes: Vec<u32>,
+    /// The process id of the leader of group 1, in a local cluster.
     leader: Option<u32>,
     attack: Option<Attack>,
     // Dropped in this order: the processes end before their directory goes.
     cluster: Option<Cluster>,
     _baseline: Option<Baseline>,
+    /// The directory that holds the processes' files.
     place: Option<Place>,
 }
 
@@ -169,13 +176,13 @@ impl Testbed {
             None => options.preloads()?,
         };
         process::sharpen_timers();
-        let mut under = SystemUnderTest::start(options, observer)?;
-        let groups = under.prepare_groups(options, observer)?;
+        let mut system = SystemUnderTest::start(options, observer)?;
+        let groups = system.prepare_groups(options, observer)?;
         if let Some(script) = &options.script {
-            Upkeep::open(&under.all, options.user.as_deref(), &options.plan)?.set_up(script)?;
+            Upkeep::open(&system.all, options.user.as_deref(), &options.plan)?.set_up(script)?;
         }
-        under.silence(options.faults.silent_nodes);
-        Ok(Testbed { options: options.clone(), under, groups, preload, host: None })
+        system.silence(options.faults.silent_nodes);
+        Ok(Testbed { options: options.clone(), system, groups, preload, host: None })
     }
 
     /// Starts the hardware baseline, which takes the same load with writes only.
@@ -200,7 +207,7 @@ impl Testbed {
             Baseline::start(&BaselineOptions { program, dir, nodes, pbft, durable, command_bytes })?;
         let (endpoints, processes) = (vec![baseline.endpoint().to_string()], baseline.processes());
         let target = Target::Endpoints { endpoints: endpoints.clone(), processes: processes.clone() };
-        let under = SystemUnderTest {
+        let system = SystemUnderTest {
             endpoints,
             processes,
             _baseline: Some(baseline),
@@ -208,7 +215,7 @@ impl Testbed {
             ..SystemUnderTest::default()
         };
         let options = options.for_baseline(plan, target);
-        Ok(Testbed { options, under, groups: None, preload: false, host: None })
+        Ok(Testbed { options, system, groups: None, preload: false, host: None })
     }
 
     /// The load that the options ask for.
@@ -226,32 +233,32 @@ impl Testbed {
     ) -> Result<Outcome, LoadError> {
         let infixes = self.options.topology.infixes();
         let setup = self.next_setup(&infixes);
-        let Testbed { options, under, .. } = self;
+        let Testbed { options, system, .. } = self;
         let setup = Setup { script: options.script.as_ref(), user: options.user.as_deref(), ..setup };
-        let admins = under.cluster.as_ref().map_or_else(|| options.admins.clone(), Cluster::admins);
+        let admins = system.cluster.as_ref().map_or_else(|| options.admins.clone(), Cluster::admins);
         let (mut watch, killed_at) =
-            (Watch::new(&under.processes, (admins, plan), observer), KilledAt::default());
+            (Watch::new(&system.processes, (admins, plan), observer), KilledAt::default());
         let killer =
-            Killer { armed: options.kill_leader_at, leader: under.leader, killed_at: killed_at.clone() };
+            Killer { armed: options.kill_leader_at, leader: system.leader, killed_at: killed_at.clone() };
         watch.killer = Some(killer);
-        let recoveries = under.watch_recoveries(options, &killed_at);
-        (watch.attack, watch.delay) = (under.attack.clone(), under.leader_delay(options));
+        let recoveries = system.watch_recoveries(options, &killed_at);
+        (watch.attack, watch.delay) = (system.attack.clone(), system.leader_delay(options));
         let mut driver =
-            under.cluster.as_ref().and_then(Cluster::native).map_or_else(own_driver, as_native)?;
-        let disk = under.place.as_ref().and_then(|place| StallMonitor::of_disk(place.path()));
+            system.cluster.as_ref().and_then(Cluster::native).map_or_else(own_driver, as_native)?;
+        let disk = system.place.as_ref().and_then(|place| StallMonitor::of_disk(place.path()));
         let cores = StallMonitor::of_cores();
-        let servers = (&under.endpoints[..], under.tls());
+        let servers = (&system.endpoints[..], system.tls());
         let generate = |observer: &mut dyn Observer| {
             let history = history.as_mut().map(|history| &mut **history as &mut dyn HistoryRecorder);
             generate((options, setup, plan), driver.as_mut(), servers, killed_at, observer, history)
         };
         let (measured, injected) =
-            injector::during(under.cluster.as_mut(), &options.schedule, &mut watch, generate);
+            injector::during(system.cluster.as_mut(), &options.schedule, &mut watch, generate);
         let mut measured = measured?;
         let faults = schedule::assess(&options.schedule, &injected?, &measured.recorder);
-        under.complete(&mut measured.recorder.details, watch.nodes.take(), options, plan)?;
+        system.complete(&mut measured.recorder.details, watch.nodes.take(), options, plan)?;
         if let Some(history) = history {
-            read_back(setup, plan, &under.all, &measured.touched, history)?;
+            read_back(setup, plan, &system.all, &measured.touched, history)?;
         }
         let [disk_standstills, core_standstills] = [disk, cores].map(|stall_monitor| stall_monitor?.end());
         // A native client ends before the nodes do.
@@ -262,13 +269,14 @@ impl Testbed {
         let idle_recovery_ms = idle_recovery?.map(|time| time.as_secs_f64() * 1e3);
         watch.running_delay.take().map(RunningDelay::finish).transpose()?;
         let mut usage = watch.usage();
-        // The time of a killed node is lost with it.
+        // A killed node's CPU time can no longer be read, so the sum would be too low.
         usage.nodes = usage.nodes.filter(|_| !options.kills());
-        let host = self.host.get_or_insert_with(|| Host::look(under.place.as_ref().map(Place::path))).clone();
+        let host =
+            self.host.get_or_insert_with(|| Host::look(system.place.as_ref().map(Place::path))).clone();
         let report = Report {
             workload: options.describe(plan) + options.topology.order(),
             topology: self.groups.map(|groups| TopologyReport { idle_recovery_ms, ..groups }),
-            endured: under.attack.as_ref().map(|attack| attack.evaluate(measured.recorder.ticks())),
+            endured: system.attack.as_ref().map(|attack| attack.evaluate(measured.recorder.ticks())),
             fault: options.faults.describe(options.is_leaderless()),
             disk_standstills,
             core_standstills,
@@ -284,6 +292,7 @@ impl Testbed {
         Ok(Outcome { report, measured, started: usage.started })
     }
 
+    /// Returns the generator's settings for the next load. Only the first load preloads the keys.
     fn next_setup<'a>(&mut self, infixes: &'a [String]) -> Setup<'a> {
         let Options { topology, mix, arrivals, .. } = self.options;
         Setup {
@@ -300,7 +309,8 @@ impl Testbed {
     }
 }
 
-/// Runs a load on this thread. With a team, this thread only preloads.
+/// Runs a load on this thread. If a *team* of several threads or remote agents generates it, this thread only
+/// preloads.
 fn generate(
     (options, setup, plan): (&Options, Setup, &Plan),
     driver: &mut dyn Driver,
@@ -324,7 +334,7 @@ fn generate(
     Ok(Measured { preloaded, ..options.team.generate(setup, plan, (endpoints, tls), observer)? })
 }
 
-/// Adds what only the nodes and the agents know.
+/// Adds the figures that only the nodes and the remote load agents know.
 fn with_details(mut report: Report, plan: &Plan, details: &Details, options: &Options) -> Report {
     let per_operation = |cores: f64| 1e6 * cores / report.achieved_per_s.max(1.0);
     report.stages = details.stages();
@@ -377,12 +387,14 @@ impl Outcome {
 }
 
 impl SystemUnderTest {
-    /// The baseline of `--limit` and the native client speak plaintext.
+    /// Returns the TLS connector for the load, if it needs one. The hardware baseline and the native client
+    /// speak plaintext.
     fn tls(&self) -> Option<Connector> {
         let is_plain = self._baseline.is_some() || self.cluster.as_ref().and_then(Cluster::native).is_some();
         Access::current().tls.filter(|_| !is_plain && !self.endpoints.iter().all(|it| it.contains('/')))
     }
 
+    /// Completes `details` after a load, with the nodes' samples and the recall of a script's searches.
     fn complete(
         &self,
         details: &mut Details,
@@ -520,12 +532,13 @@ impl SystemUnderTest {
         Some(LeaderDelay::new(cluster, shape, options.capabilities()?))
     }
 
-    /// Watches the recovery of the busy groups, if there are several, and that of the idle groups.
+    /// Starts timing how long groups take to recover from `--kill-leader-at`: first the busy groups, if there
+    /// are several, then the idle groups.
     fn watch_recoveries(&self, options: &Options, killed_at: &KilledAt) -> [Option<Recovery>; 2] {
         let topology = options.topology;
         let watch = |keys: Vec<String>| {
             let victim = options.kill_leader_at.and(self.leader).filter(|_| !keys.is_empty())?;
-            // With fewer nodes, nothing recovers.
+            // Probe through a node that survives. With fewer than three nodes, no quorum remains to recover.
             let mut nodes = self.processes.iter().zip(self.cluster.as_ref()?.endpoints());
             let (_, survivor) = nodes.find(|(id, endpoint)| **id != victim && self.all.contains(endpoint))?;
             (3 <= self.all.len()).then(|| Recovery::watch(survivor, keys, victim, killed_at.clone()))
@@ -549,15 +562,15 @@ impl Options {
     pub(super) fn preloads(&self) -> Result<bool, LoadError> {
         let plan = &self.plan;
         let bytes = plan.keys.saturating_mul(plan.value_bytes as u64 + KEY_BYTES);
-        // Such a run uses new key names each time, so every preload would stay in the user's store.
-        let litters = self.verify && matches!(self.target, Target::Endpoints { .. });
+        // A verified run uses new key names each time, so every preload would stay in the user's store.
+        let leaves_keys_behind = self.verify && matches!(self.target, Target::Endpoints { .. });
         match self.preload {
             Preload::Always if plan.etcd => {
                 Err(LoadError::Usage("etcd:// does not support --preload always".to_string()))
             }
             Preload::Always => Ok(true),
             Preload::Never => Ok(false),
-            Preload::Auto => Ok(0 < plan.read_percent && bytes <= PRELOAD_BYTES_MAX && !litters),
+            Preload::Auto => Ok(0 < plan.read_percent && bytes <= PRELOAD_BYTES_MAX && !leaves_keys_behind),
         }
     }
 

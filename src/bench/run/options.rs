@@ -38,13 +38,17 @@ pub(crate) struct Options {
     pub topology: Topology,
     /// The faults that last for the whole run.
     pub faults: Faults,
+    /// The faults that begin at given times (`--fault`).
     pub schedule: Vec<Fault>,
+    /// The named workload, such as YCSB A, if one was chosen.
     pub mix: Option<Mix>,
     pub arrivals: Arrivals,
     /// The admin endpoints of servers that are not local.
     pub admins: Vec<String>,
+    /// The workload from a TOML file, if one was chosen.
     pub script: Option<crate::workload::script::Script>,
     pub user: Option<String>,
+    /// The threads and remote agents that generate the load.
     pub team: crate::team::Team,
 }
 
@@ -157,13 +161,15 @@ impl Options {
         self.schedule.iter().any(|fault| fault.action == Action::Kill)
     }
 
-    /// For the context workload: the same operations on uniform keys, without bursts.
+    /// Returns the options of the comparison run for the `context` workload: the same operations on uniformly
+    /// drawn keys, without bursts. `None` for other workloads.
     pub fn uniform_twin(&self) -> Option<Options> {
         let twin = || Options { mix: Some(Mix::UniformTwin), arrivals: Arrivals::Even, ..self.clone() };
         (self.mix == Some(Mix::Context)).then(twin)
     }
 
-    /// The options for the hardware baseline, which keeps the arrivals but has no groups, workload or faults.
+    /// Returns the options for the hardware baseline. It keeps the arrival pattern of the commands, but has
+    /// no groups, workload or faults.
     pub(super) fn for_baseline(&self, plan: Plan, target: Target) -> Options {
         Options {
             plan,

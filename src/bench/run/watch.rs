@@ -14,8 +14,11 @@ use std::time::{Duration, SystemTime};
 
 /// The CPU time and memory used during the measured time.
 pub(super) struct Usage {
+    /// The CPU time of all nodes, or `None` if their processes are unknown.
     pub nodes: Option<Duration>,
+    /// The CPU time of the load generator's process.
     load: Duration,
+    /// The mean and the largest resident memory of a node, in bytes.
     pub memory: Option<(u64, u64)>,
     pub started: SystemTime,
 }
@@ -29,7 +32,10 @@ impl Usage {
 
 /// Kills the leader when its time has come.
 pub(super) struct Killer {
+    /// How long after the start of the measured time to kill. `None` if no kill is wanted, or it is already
+    /// scheduled.
     pub armed: Option<Duration>,
+    /// The leader's process id.
     pub leader: Option<u32>,
     pub killed_at: KilledAt,
 }
@@ -53,15 +59,18 @@ impl Killer {
 pub(super) struct Watch<'a> {
     processes: Vec<u32>,
     /// Each process's CPU time when measuring began. A process that is killed keeps its last value.
-    begun: Vec<Option<Duration>>,
-    ended: Vec<Option<Duration>>,
+    cpu_at_start: Vec<Option<Duration>>,
+    cpu_at_end: Vec<Option<Duration>>,
+    /// The CPU time of the load generator's process when measuring began and ended.
     load: (Duration, Duration),
+    /// The mean and the largest resident memory of a node when measuring ended, in bytes.
     pub memory: Option<(u64, u64)>,
     pub started: SystemTime,
     pub killer: Option<Killer>,
     pub attack: Option<Attack>,
     pub delay: Option<LeaderDelay>,
     pub running_delay: Option<RunningDelay>,
+    /// The admin endpoints and the plan with which `nodes` is started.
     watched: (Vec<String>, &'a Plan),
     pub nodes: Option<Watcher>,
     next: &'a mut dyn Observer,
@@ -71,8 +80,8 @@ impl<'a> Watch<'a> {
     pub fn new(processes: &[u32], watched: (Vec<String>, &'a Plan), next: &'a mut dyn Observer) -> Watch<'a> {
         Watch {
             processes: processes.to_vec(),
-            begun: Vec::new(),
-            ended: Vec::new(),
+            cpu_at_start: Vec::new(),
+            cpu_at_end: Vec::new(),
             load: (Duration::ZERO, Duration::ZERO),
             memory: None,
             started: SystemTime::now(),
@@ -87,11 +96,14 @@ impl<'a> Watch<'a> {
     }
 
     pub fn usage(&self) -> Usage {
-        let spent = |(begun, ended): (&Option<Duration>, &Option<Duration>)| match (begun, ended) {
-            (Some(begun), Some(ended)) => ended.saturating_sub(*begun),
+        let spent = |(cpu_at_start, cpu_at_end): (&Option<Duration>, &Option<Duration>)| match (
+            cpu_at_start,
+            cpu_at_end,
+        ) {
+            (Some(cpu_at_start), Some(cpu_at_end)) => cpu_at_end.saturating_sub(*cpu_at_start),
             _ => Duration::ZERO,
         };
-        let nodes = self.begun.iter().zip(&self.ended).map(spent).sum();
+        let nodes = self.cpu_at_start.iter().zip(&self.cpu_at_end).map(spent).sum();
         Usage {
             nodes: (!self.processes.is_empty()).then_some(nodes),
             load: self.load.1.saturating_sub(self.load.0),
@@ -107,7 +119,7 @@ impl Observer for Watch<'_> {
         let own = process::cpu_time(std::process::id()).unwrap_or_default();
         match phase {
             Phase::Measure => {
-                (self.begun, self.load.0) = (times(&self.processes), own);
+                (self.cpu_at_start, self.load.0) = (times(&self.processes), own);
                 self.started = SystemTime::now();
                 if let Some(killer) = &mut self.killer {
                     killer.arm();
@@ -119,7 +131,7 @@ impl Observer for Watch<'_> {
             }
             Phase::Drain => {
                 self.running_delay.iter_mut().for_each(RunningDelay::stop);
-                (self.ended, self.load.1) = (times(&self.processes), own);
+                (self.cpu_at_end, self.load.1) = (times(&self.processes), own);
                 let memory: Vec<u64> =
                     self.processes.iter().filter_map(|id| machine::resident_bytes(*id)).collect();
                 let mean = memory.iter().sum::<u64>().checked_div(memory.len() as u64);

@@ -1,10 +1,11 @@
-//! `bench agent`, and the connection to one.
+//! `bench agent`, a server that generates load for a bench on another host, and the bench's connection to it.
 //!
-//! A connection runs one generator. It carries lines of JSON: a `Job`, then the agent's `Update`s, and after `Ready` the signal to begin.
-//! It is TLS under a key that follows from the token, because a job holds the cluster's credentials.
+//! A connection runs one generator. It carries lines of JSON: a `Job`, then the agent's `Update`s, and after
+//! `Ready` the bench's signal to begin. It uses TLS with a key derived from the agent token, because a job
+//! holds the cluster's credentials.
 
 use super::THREADS_MAX;
-use super::job::{Job, Tell, TlsFiles, Update};
+use super::job::{Job, OnUpdate, TlsFiles, Update};
 use crate::error::LoadError;
 use quorate_core::base::{SharedCounter, lock};
 use quorate_runtime::http::token::Token;
@@ -48,8 +49,8 @@ impl Connection {
     }
 }
 
-/// Has the agent at `address` run a job.
-pub(super) fn delegate(job: &Job, address: &str, token: &Token, tell: Tell) {
+/// Sends a job to the agent at `address`, and passes the agent's updates to the callback until the job ends.
+pub(super) fn delegate(job: &Job, address: &str, token: &Token, on_update: OnUpdate) {
     let converse = || -> io::Result<()> {
         let stream = crate::node_info::connect_tcp(address, Duration::from_secs(10))?;
         let mut connection =
@@ -57,17 +58,17 @@ pub(super) fn delegate(job: &Job, address: &str, token: &Token, tell: Tell) {
         connection.send(serde_json::to_string(job)?)?;
         loop {
             match serde_json::from_slice(&connection.line()?)? {
-                Update::Ready if tell(Update::Ready) => connection.send("true".into())?,
-                Update::Rate(rate) if tell(Update::Rate(rate)) => {}
+                Update::Ready if on_update(Update::Ready) => connection.send("true".into())?,
+                Update::Rate(rate) if on_update(Update::Rate(rate)) => {}
                 last => {
-                    tell(last);
+                    on_update(last);
                     return Ok(());
                 }
             }
         }
     };
     if let Err(error) = converse() {
-        tell(Update::Failed(
+        on_update(Update::Failed(
             3,
             match error.kind() {
                 io::ErrorKind::InvalidData => format!(
@@ -123,8 +124,10 @@ pub(crate) fn serve(address: &str, token: &Token) -> Result<std::convert::Infall
     })
 }
 
+/// Runs a received job on the agent, and sends its updates over the connection. Refuses the job unless
+/// `has_space`, which says that the agent is below its thread limit.
 fn work(job: &[u8], connection: &RefCell<Connection>, has_space: bool) {
-    let tell = |update: Update| {
+    let on_update = |update: Update| {
         let mut connection = connection.borrow_mut();
         connection.send(serde_json::to_string(&update).unwrap_or_default()).is_ok()
             && (!matches!(update, Update::Ready) || connection.line().is_ok())
@@ -135,11 +138,11 @@ fn work(job: &[u8], connection: &RefCell<Connection>, has_space: bool) {
         has_space
             .then_some(())
             .ok_or(format!("it runs {THREADS_MAX} threads already; wait for the other bench"))?;
-        job.run(job.tls.as_ref().map(connector).transpose()?, &tell);
+        job.run(job.tls.as_ref().map(connector).transpose()?, &on_update);
         Ok(())
     };
     if let Err(why) = run() {
-        tell(Update::Failed(2, why.to_string()));
+        on_update(Update::Failed(2, why.to_string()));
     }
 }
 

@@ -1,4 +1,4 @@
-//! [`Job`]: the share of a load that one generator runs, in a form that can be sent to an agent.
+//! [`Job`]: the share of a load that one generator thread runs, in a form that can be sent to an *agent* (`quorate bench agent`) on another host.
 
 use crate::arrivals::Arrivals;
 use crate::error::LoadError;
@@ -22,16 +22,22 @@ pub(super) struct Job {
     pub endpoints: Vec<String>,
     pub tls: Option<TlsFiles>,
     user: Option<String>,
+    /// The TOML text of a scripted workload.
     script: Option<String>,
     mix: Option<Mix>,
     arrivals: Arrivals,
+    /// For each group under load, the part of a key's name that selects the group.
     infixes: Vec<String>,
+    /// Whether each connection uses only the keys of one group.
     is_bound: bool,
     relaxed_order: bool,
     read_mode: String,
+    /// The index of this share's first connection among those of the whole load.
     first_connection: usize,
 }
 
+/// A generator's progress message. `Ready` means that it has connected, and `Rate` carries its current
+/// commands per second.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Update {
     Ready,
@@ -41,9 +47,12 @@ pub(super) enum Update {
     Failed(u8, String),
 }
 
+/// The results of one generator.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Part {
+    /// The counters that `counts` selects, in that order.
     pub counts: [u64; 8],
+    /// Each error text, and how often it came.
     pub texts: Vec<(String, u64)>,
     pub timeline: Vec<Moment>,
     /// The interval logs of the seconds and of the kinds of operation.
@@ -71,17 +80,19 @@ pub(super) fn read_trust(trust: &Trust) -> Result<TlsFiles, LoadError> {
 }
 
 /// Takes an update, and returns whether the load goes on.
-pub(super) type Tell<'a> = &'a dyn Fn(Update) -> bool;
+pub(super) type OnUpdate<'a> = &'a dyn Fn(Update) -> bool;
 
+/// An observer that forwards the current rate as an `Update`, and interrupts the load when the callback
+/// returns false.
 struct Relay<'a> {
-    tell: Tell<'a>,
+    on_update: OnUpdate<'a>,
     is_ended: bool,
 }
 
 impl Observer for Relay<'_> {
     fn phase(&mut self, _: Phase) {}
     fn progress(&mut self, _: u64, per_second: u64) {
-        self.is_ended |= !(self.tell)(Update::Rate(per_second));
+        self.is_ended |= !(self.on_update)(Update::Rate(per_second));
     }
     fn is_interrupted(&self) -> bool {
         self.is_ended
@@ -129,17 +140,17 @@ impl Job {
         }
     }
 
-    pub fn run(&self, tls: Option<Connector>, tell: Tell) {
-        tell(
-            self.generate(tls, tell)
+    pub fn run(&self, tls: Option<Connector>, on_update: OnUpdate) {
+        on_update(
+            self.generate(tls, on_update)
                 .map_or_else(|error| Update::Failed(error.exit_code(), error.to_string()), Update::Done),
         );
     }
 
-    fn generate(&self, tls: Option<Connector>, tell: Tell) -> Result<Part, LoadError> {
+    fn generate(&self, tls: Option<Connector>, on_update: OnUpdate) -> Result<Part, LoadError> {
         let script = self.script.as_deref().map(Script::parse).transpose().map_err(LoadError::Usage)?;
         let Job { mix, arrivals, is_bound, relaxed_order, first_connection, .. } = *self;
-        let start = || tell(Update::Ready);
+        let start = || on_update(Update::Ready);
         let setup = Setup {
             script: script.as_ref(),
             user: self.user.as_deref(),
@@ -158,7 +169,7 @@ impl Job {
         };
         process::sharpen_timers();
         let (mut driver, mut tls, mut relay) =
-            (generator::own_driver()?, tls.map(Layer::client), Relay { tell, is_ended: false });
+            (generator::own_driver()?, tls.map(Layer::client), Relay { on_update, is_ended: false });
         let driver: &mut dyn Driver = match &mut tls {
             Some(layer) => &mut layer.over(driver.as_mut()),
             None => driver.as_mut(),

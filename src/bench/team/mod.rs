@@ -1,6 +1,8 @@
-//! One load from several generators: threads of this process, or of agents on other hosts.
+//! Generates one load with a *team* of generators: threads of this process, or threads of *agents*, which are
+//! `quorate bench agent` processes on other hosts.
 //!
-//! Each gets a share of the connections and of the rate. They begin when all have connected, and their histograms are added up.
+//! Each generator gets a share of the connections and of the rate. They begin when all have connected, and
+//! their histograms are added up.
 
 pub(crate) mod agent;
 mod job;
@@ -32,15 +34,16 @@ pub(crate) struct Team {
 struct State {
     /// The latest update from each generator.
     updates: Vec<Option<Update>>,
-    /// True while the load runs, and false once it has ended.
+    /// `None` until all generators are ready, true while the load runs, and false once it has ended.
     may_run: Option<bool>,
 }
 
 struct Shared(Mutex<State>, Condvar);
 
 impl Shared {
-    /// Returns whether the generator may go on. One that is ready waits here for the others.
-    fn tell(&self, generator: usize, update: Update) -> bool {
+    /// Stores a generator's update, and returns whether the generator may go on. Before the start, it blocks
+    /// until all generators are ready.
+    fn on_update(&self, generator: usize, update: Update) -> bool {
         let mut state = lock(&self.0);
         state.updates[generator] = Some(update);
         self.1
@@ -61,6 +64,7 @@ impl Team {
         self.threads.max(1) * self.agents.len().max(1)
     }
 
+    /// Whether the load needs more than the calling thread.
     pub fn is_used(&self) -> bool {
         1 < self.threads || !self.agents.is_empty()
     }
@@ -69,6 +73,8 @@ impl Team {
         self.agents.get(generator / self.threads.max(1))
     }
 
+    /// Runs the load with one thread per generator, and returns the sum of their measurements. A thread
+    /// either generates its share itself or relays it to an agent.
     pub fn generate(
         &self,
         setup: Setup,
@@ -92,10 +98,10 @@ impl Team {
                 .map(job::read_trust)
                 .transpose()?;
             let body = move || {
-                let tell = |update| shared.tell(at, update);
+                let on_update = |update| shared.on_update(at, update);
                 match remote {
-                    Some((address, token)) => agent::delegate(&job, &address, &token, &tell),
-                    None => job.run(tls, &tell),
+                    Some((address, token)) => agent::delegate(&job, &address, &token, &on_update),
+                    None => job.run(tls, &on_update),
                 }
             };
             let failed = |error| LoadError::Child {
@@ -169,6 +175,7 @@ impl Team {
         Err(GenerateError::Interrupted.into())
     }
 
+    /// Adds up the generators' results.
     fn add(&self, parts: impl Iterator<Item = Part>) -> Result<Measured, LoadError> {
         let (mut all, mut runs, mut generators) = (Measured::default(), Vec::new(), Vec::new());
         for (at, part) in parts.enumerate() {

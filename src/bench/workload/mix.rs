@@ -1,6 +1,9 @@
 //! The named workloads: [`Mixer`] draws their operations and keys. `workload` encodes them.
 //!
-//! Keys are numbered as in `workload`: with G groups, key `index * G + group` is the key with that index in its group.
+//! Keys are numbered as in `workload`: with G groups, key `index * G + group` is the key with that index in
+//! its group. The *context* workload divides the keys into *regions*, which are unrelated to the regions of a
+//! cluster, and sends runs of writes to one region. Its *uniform twin* has the same operations on uniformly
+//! drawn keys.
 
 use super::Zipf;
 use quorate_core::base::Prng;
@@ -51,7 +54,7 @@ pub(crate) enum Kind {
 /// Draws the operations of a [`Mix`].
 pub(crate) struct Mixer {
     mix: Mix,
-    /// The initial keys of each group.
+    /// The initial number of keys in each group.
     keys: u64,
     groups: Vec<GroupKeys>,
     ranks: Zipf,
@@ -64,7 +67,8 @@ pub(crate) struct Mixer {
 #[derive(Clone, Default)]
 struct GroupKeys {
     inserted: u64,
-    /// Inserts without a reply. Reads stay below the first, or they would miss.
+    /// The inserts that have no reply yet. Reads use only lower indexes than the first of them, or they would
+    /// miss.
     inserting: BTreeSet<u64>,
     /// The latest writes, newest first.
     recent: VecDeque<u64>,
@@ -85,7 +89,7 @@ impl Mix {
 }
 
 impl Kind {
-    /// By `index`. The names of a script take their place.
+    /// The name of each kind, in the order of `index`. A scripted workload uses its own names instead.
     pub const NAMES: [&str; 6] = ["read", "write", "insert", "read-modify-write", "bulk-read", "bulk-write"];
 
     pub fn index(self) -> usize {
@@ -149,7 +153,8 @@ impl Mixer {
         Mixer { mix, keys, groups, ranks: Zipf::new(keys), regions: Zipf::new(REGIONS), region: 0 }
     }
 
-    /// The next operation and its first key. `connection` is given if it keeps to one group.
+    /// Draws the next operation and its first key. `connection` is the connection's index if it uses only one
+    /// group's keys.
     pub fn draw(&mut self, random: &mut Prng, connection: Option<usize>) -> (Kind, u64) {
         let groups = self.groups.len() as u64;
         let group = connection.map_or_else(|| random.below(groups), |index| index as u64 % groups);
@@ -180,6 +185,8 @@ impl Mixer {
         self.groups[(key % groups) as usize].inserting.remove(&(key / groups));
     }
 
+    /// Draws a key index for YCSB D: the next unused one for an insert, or else one that favours the newest
+    /// keys.
     fn latest_index(&mut self, kind: Kind, group: usize, random: &mut Prng) -> u64 {
         let group = &mut self.groups[group];
         let next = self.keys + group.inserted;
@@ -191,6 +198,8 @@ impl Mixer {
         group.inserting.first().copied().unwrap_or(next) - 1 - self.ranks.rank(random)
     }
 
+    /// Draws a key index for the context workload. Reads favour recently written keys, and writes go to the
+    /// current region.
     fn context_index(&mut self, kind: Kind, group: usize, random: &mut Prng) -> u64 {
         let recent_max = RECENT_MAX.div_ceil(self.groups.len());
         let recent = &mut self.groups[group].recent;

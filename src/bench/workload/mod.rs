@@ -1,5 +1,8 @@
 //! Draws the commands of a load and encodes them. Each command is a copy of a template with the key filled
 //! in.
+//!
+//! A key's name is a prefix, an *infix* that selects its group, and its number. A value begins with *fresh*
+//! bytes, which encode the number of the write and so make it unique.
 
 pub(crate) mod mix;
 pub(crate) mod script;
@@ -67,6 +70,7 @@ pub struct Workload {
     read_percent: u64,
     set: Template,
     get: Template,
+    /// The number of commands generated so far, which also numbers the writes.
     count: u64,
     /// Draws the commands of a named workload, in place of `keys` and `read_percent`.
     mixer: Option<Mixer>,
@@ -74,10 +78,14 @@ pub struct Workload {
     script: Option<(Script, Vec<u8>)>,
 }
 
+/// An encoded `SET` or `GET`, which `fill` updates in place.
 struct Template {
     bytes: Vec<u8>,
+    /// The offset of the key's digits.
     key_at: usize,
+    /// The offset of the value.
     fresh_at: usize,
+    /// The number of bytes at the start of the value that differ between writes.
     fresh: usize,
 }
 
@@ -142,7 +150,8 @@ impl Workload {
         (Asked { key, write: None }, Step::Last(Kind::Scripted(at as u8)))
     }
 
-    /// Appends the first command of the next operation. `connection` is given if it keeps to one group.
+    /// Appends the first command of the next operation. `connection` is the connection's index if it uses
+    /// only one group's keys.
     pub(super) fn begin(&mut self, connection: Option<usize>, out: &mut BytesMut) -> (Asked, Step) {
         if self.script.is_some() {
             return self.write_scripted(None, out);
@@ -197,7 +206,8 @@ impl Workload {
         self.command(key, out)
     }
 
-    /// Appends the next command of a connection that keeps to one group. The plan has at least one key per group.
+    /// Appends the next command of a connection that uses only one group's keys. The plan has at least one
+    /// key per group.
     pub(super) fn write_within_group(&mut self, connection: usize, out: &mut BytesMut) -> Asked {
         let (drawn, groups) = (self.keys.draw(&mut self.random), self.infixes.len() as u64);
         let key = drawn - drawn % groups + connection as u64 % groups;

@@ -14,7 +14,8 @@ const BUILT_IN: [(&str, &str); 4] = [
 ];
 const OPERATIONS_MAX: usize = 64;
 const DIMENSIONS_MAX: u64 = 4096;
-/// Embeddings lie in a space of few dimensions. Among uniform vectors, all would be about equally near.
+/// The intrinsic dimension of the generated vectors. Real embeddings lie in a space of few dimensions,
+/// whereas uniformly random vectors would all be about equally far apart.
 const LATENT: usize = 16;
 const TEXT_WORDS: usize = 40;
 const VOCABULARY: f64 = 30_000.0;
@@ -29,7 +30,8 @@ pub(crate) struct Script {
     pub operations: Vec<Operation>,
     /// Each Lua script with its name.
     pub lua: Vec<(String, String)>,
-    /// One row for each dimension.
+    /// The matrix that maps a point of `LATENT` dimensions to a vector. It has one row for each dimension of
+    /// the vector.
     projection: Vec<[f32; LATENT]>,
 }
 
@@ -38,13 +40,14 @@ pub(crate) struct Operation {
     pub name: String,
     weight: u64,
     pub command: Template,
-    /// The number of neighbours that the command returns, or 0.
+    /// The number of nearest neighbours that the command returns, if its recall is to be measured, or else 0.
     pub recall: usize,
 }
 
 /// The arguments of a command.
 pub(crate) type Template = Vec<Vec<Segment>>;
 
+/// A part of an argument: literal text, or a placeholder such as `${key}`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Segment {
     Text(String),
@@ -214,7 +217,7 @@ impl Script {
         Ok(segments)
     }
 
-    /// The position of the next operation.
+    /// Draws the next operation by weight, and returns its index in `operations`.
     pub fn draw(&self, random: &mut Prng) -> usize {
         let mut left = random.below(self.operations.iter().map(|it| it.weight).sum());
         self.operations
@@ -281,6 +284,7 @@ fn operand(name: &str) -> Result<u64, String> {
     })
 }
 
+/// Returns the pseudo-random point of `LATENT` dimensions for a seed.
 fn latent(seed: u64) -> [f32; LATENT] {
     let mut random = Prng::from_seed(seed);
     std::array::from_fn(|_| fraction(&mut random) as f32 - 0.5)

@@ -2,9 +2,10 @@
 //! (`Capabilities::changes_keys_by_era`). Such a class restarts its groups in a new *era*, as for a protocol
 //! switch.
 //!
-//! The version that gives such a class its target also begins an era with those members. The old members stop
-//! the log at a final slot, those that stay continue from the state at that slot, and a new member fetches
-//! it. A move changes one member, so at least 2f holders of that state stay.
+//! A change of members is a *move*, and the new membership is its *target*. The catalog version that gives
+//! such a class its target also begins an era with those members. The old members stop the log at a final
+//! slot, those that stay continue from the state at that slot, and a new member fetches it. A move changes
+//! one member, so at least 2f holders of that state stay.
 
 use super::MoveError;
 use crate::regions::Regions;
@@ -54,14 +55,15 @@ impl Catalog {
         Some(format!("the class {:?} {why}; start or replace the members that are down first", class.name))
     }
 
-    /// Whether a core's layout depends on the region of this node, which then must not change.
+    /// Whether this node hosts a class whose quorums consist of regions. Its region must then not change.
     pub(super) fn relies_on_region(&self, position: NodeId) -> bool {
         let mut regional = self.active().filter(|class| class.counts_regions());
         regional.any(|class| self.placement(class).positions().contains(position))
     }
 }
 
-/// Refuses a target that does not tolerate the loss of any region.
+/// Refuses target members that could not tolerate one faulty region. The error names the regions in which the
+/// new node would do.
 pub(super) fn check_spread(
     regions: &Regions,
     class: &Class,

@@ -1,4 +1,4 @@
-//! Tests of the versions of the catalog that a move decides.
+//! Tests of the catalog versions that a move (a change of members or keys) produces.
 
 use super::*;
 use crate::Definition;

@@ -58,7 +58,7 @@ impl<'a> Deployed<'a> {
         Ok(Some(Deployed { args, old, positions, password, has_password: false }))
     }
 
-    /// Changes what `init` is to write.
+    /// Sets the hosts and TLS in the arguments for `init` to match the old cluster.
     pub fn shape(&mut self, init: &mut InitArgs, protections: &Protections) {
         self.has_password = self.old.has_password || protections.needs_password || self.password.is_some();
         let host = |position| {
@@ -74,6 +74,7 @@ impl<'a> Deployed<'a> {
         init.security.tls |= self.args.ca_key.is_some() || is_exposed && !init.plaintext;
     }
 
+    /// Gives the new nodes the addresses of the old ones.
     pub fn place(&self, topology: &mut Topology) {
         topology.addresses =
             self.positions.iter().map(|position| self.old.addresses[position].clone()).collect();

@@ -42,6 +42,7 @@ struct GroupReport {
     source: Option<Source>,
 }
 
+/// Where one group's data comes from, and how far it reaches.
 #[derive(Serialize)]
 struct Source {
     /// The first of `nodes`.
@@ -61,6 +62,7 @@ struct Source {
 struct Report {
     groups: Vec<GroupReport>,
     warnings: BTreeSet<String>,
+    /// Remarks on how unfinished transactions across partitions were settled.
     of_transactions: Vec<String>,
 }
 
@@ -92,6 +94,7 @@ pub(crate) fn run(args: &ForceArgs, output: Output) -> Result<(), Failure> {
     )
 }
 
+/// Reads the logs of the stopped nodes with these configuration files. All must belong to one cluster.
 pub(crate) fn open(files: &[PathBuf], output: Output) -> Result<Vec<Survivor>, Failure> {
     let configs = files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
     let (mut survivors, mut progress) =
@@ -113,6 +116,8 @@ pub(crate) fn open(files: &[PathBuf], output: Output) -> Result<Vec<Survivor>, F
     Ok(survivors)
 }
 
+/// Recovers each group from the survivors, applies the queued writes, and installs the state in the new
+/// cluster.
 fn install(
     manifest: &Manifest,
     (survivors, open): (&[Survivor], &OpenTransactions),
@@ -133,6 +138,7 @@ fn install(
     Ok(())
 }
 
+/// Converts a recovered store into an importable state, by passing its snapshot through `import`.
 pub(crate) fn state_of(recovered: Recovered, mut import: Import<'_>, progress: &mut Progress) -> Imported {
     for chunk in snapshot_of(recovered.store) {
         progress.add_bytes(chunk.len());
@@ -223,7 +229,7 @@ impl Report {
                 source.unconfirmed_entries.to_string(),
             ],
         };
-        // The table is cut off, and must not hide the groups that are lost.
+        // A long table is truncated, so the lost groups come first.
         let mut groups: Vec<&GroupReport> = self.groups.iter().collect();
         groups.sort_by_key(|group| group.source.is_some());
         let header = ["group", "from node", "keys", "last index", "last entry at", "unconfirmed entries"];

@@ -21,7 +21,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// In the data directory of a node that lacks its data. It holds a [`Pending`].
+/// The marker file in the data directory of a node that still lacks its data. It holds a [`Pending`].
 const PENDING: &str = "restore.pending";
 /// The directories that an interrupted command may have left. Those of further shards add a suffix.
 const WRITTEN: [&str; 5] = ["snapshots", "restoring", "values", "wal", "headers"];
@@ -35,7 +35,7 @@ pub(crate) struct NodeArgs {
     config: PathBuf,
 }
 
-/// The state that all nodes must fetch.
+/// The backup that all nodes must fetch: the old cluster's id, and the time to restore.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Pending {
     pub cluster: String,
@@ -128,7 +128,7 @@ fn remove_written(data: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The command may run as root, and the node as another user.
+/// Changes the owner of `path` recursively, because the command may run as root and the node as another user.
 fn give_to(path: &Path, [user, group]: [u32; 2]) -> io::Result<()> {
     let found = path.symlink_metadata()?;
     if found.uid() != user {

@@ -33,6 +33,7 @@ pub(super) struct Protections {
     pub has_regions: bool,
     /// Whether they are kept even if that restricts the number of nodes.
     pub needs_regions: bool,
+    /// The old cluster's security settings, as keys and values.
     settings: Vec<(&'static str, &'static str)>,
 }
 

@@ -50,6 +50,7 @@ pub(crate) struct MomentArgs {
 pub(crate) struct Source {
     pub path: PathBuf,
     pub warnings: Vec<String>,
+    /// The temporary directory that holds `path`, if it was extracted from a continuous backup.
     pub scratch: Option<TempDir>,
 }
 

@@ -69,6 +69,8 @@ pub(crate) fn run(
     Ok(())
 }
 
+/// Writes a backup of the running cluster to `file`. With `allows_missing`, groups that cannot be saved are
+/// left out instead of failing it.
 pub(crate) fn save(
     file: &mut durable::File,
     (addresses, config, token): (&[String], Option<&Resolved>, &Token),

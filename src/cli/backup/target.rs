@@ -130,7 +130,7 @@ impl<'a> Target<'a> {
         let mut groups = definitions(manifest, init.nodes)?;
         let usual = locations.maxmemory().map_or_else(|| init::maxmemory_for_disk(&init), Ok)?;
         if default_class.maxmemory.is_some() {
-            // That quota becomes `store.maxmemory`, which the other classes must not inherit.
+            // The default class's quota becomes `store.maxmemory`, which the other classes must not inherit.
             groups.iter_mut().for_each(|class| class.memory_max = class.memory_max.or(Some(usual)));
         }
         let keeps_regions =
@@ -283,7 +283,8 @@ fn losses(loses_regions: bool, locations: &Locations) -> impl Iterator<Item = St
     all.into_iter().filter(|(is_lost, _)| *is_lost).map(|(_, text)| text.into())
 }
 
-/// Moves the configuration files last, because a node cannot start without one.
+/// Moves all entries of `from` into `to`. The configuration files go last, so that no node can start before
+/// its data is there.
 fn move_entries(from: &Path, to: &Path) -> std::io::Result<()> {
     let mut names =
         fs::read_dir(from)?.map(|entry| Ok(entry?.file_name())).collect::<std::io::Result<Vec<_>>>()?;

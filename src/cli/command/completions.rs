@@ -1,4 +1,4 @@
-//! `quorate completions SHELL`.
+//! `quorate completions SHELL`: prints a shell completion script.
 
 use super::Cli;
 use crate::Failure;

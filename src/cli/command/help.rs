@@ -5,7 +5,7 @@ use clap::error::{ContextKind, ContextValue, Error};
 
 const TEMPLATE: &str = "{about-with-newline}\n{before-help}{usage-heading} {usage}\n\n{all-args}{after-help}";
 
-/// Each is shown with the subcommand that it begins with.
+/// Example command lines. Each is shown in the help of the subcommand that it begins with.
 const EXAMPLES: &[&str] = &[
     "demo",
     "demo --nodes 4 --protocol pbft",
@@ -65,6 +65,7 @@ const GROUPS: &[(&str, &str, &str)] = &[
     ("plan", "Load", "rate value-bytes reads workload connections in-flight"),
 ];
 
+/// Returns the examples of a subcommand.
 fn of(name: &str) -> impl Iterator<Item = &'static str> {
     EXAMPLES.iter().copied().filter(move |it| it.split(' ').next() == Some(name))
 }
@@ -78,6 +79,7 @@ fn with_examples(command: Command, examples: &[&str]) -> Command {
         .help_template(TEMPLATE)
 }
 
+/// Adds the examples and the headings of flags to the help.
 pub(super) fn arranged(command: Command) -> Command {
     let first = Vec::from_iter(
         ["demo", "bench", "init", "install", "ctl"].into_iter().filter_map(|name| of(name).next()),
@@ -95,7 +97,8 @@ pub(super) fn arranged(command: Command) -> Command {
     })
 }
 
-/// `quorate status` means `quorate ctl status`, not `quorate start`.
+/// Suggests a nested subcommand for an unknown one: `quorate status` probably means `quorate ctl status`, not
+/// `quorate start`.
 pub(super) fn suggest_nested(mut error: Error, command: &Command) -> Error {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else { return error };
     let parents = command.get_subcommands().filter(|parent| parent.find_subcommand(typed).is_some());

@@ -1,4 +1,4 @@
-//! `quorate man DIR`.
+//! `quorate man DIR`: writes the man pages.
 
 use super::Cli;
 use crate::Failure;

@@ -136,7 +136,8 @@ impl<'a> Chaos<'a> {
     }
 }
 
-/// Every reply is one line, because the commands are `INCR` and `EXISTS`.
+/// Connects to a node, and sends load until `running` is dropped. Every reply is one line, because the
+/// commands are `INCR` and `EXISTS`.
 fn send_load(address: &str, running: &Weak<()>) -> io::Result<()> {
     let stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;

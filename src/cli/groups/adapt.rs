@@ -1,4 +1,5 @@
-//! `quorate ctl adapt`: shows what adaptation has chosen, and prepares the switches of protocol that it may make.
+//! `quorate ctl adapt`: shows the settings that the nodes have tuned by themselves, and grants or revokes a
+//! *permit*: the operator's advance approval for them to switch a class's protocol.
 
 use super::change::connect;
 use super::{AccessArgs, Target};

@@ -1,4 +1,8 @@
-//! `quorate ctl backup start`, `stop`, `status` and `checkpoint`: the continuous backup, whose plan is in the catalog.
+//! `quorate ctl backup start`, `stop`, `status` and `checkpoint`: controls the continuous backup.
+//!
+//! The nodes *ship* (upload) their logs and *checkpoints* (full copies of a group's state) to a
+//! *destination*, which is a directory or an S3 bucket. The backup's settings are its *plan*, which is stored
+//! in the catalog.
 
 use super::change::connect;
 use super::{AccessArgs, Target};
@@ -164,7 +168,8 @@ fn stopped_plan(addresses: &[String]) -> Result<Option<Plan>, Failure> {
     Ok(plans.iter().find(has_majority).cloned())
 }
 
-/// Has every node that is up try the destination. Returns a warning for each that is down.
+/// Asks every running node to test its access to the destination. With `may_create`, the destination is
+/// created if no node finds it. Returns a warning for each node that is down.
 fn check_access(
     addresses: &[String],
     plan: &str,
@@ -178,7 +183,8 @@ fn check_access(
     };
     let is_down = |answer: &Result<_, ClientError>| matches!(answer, Err(ClientError::Connect { .. }));
     let mut answers = in_parallel(addresses, |address| ask(address, ""));
-    // If only some nodes find the destination, the others lack its mount, and must not create another below that.
+    // Create the destination only if no node finds it. Otherwise the failing nodes lack the mount, and would
+    // create a second destination on their own disks.
     if let Some(first) = answers
         .iter()
         .position(|it| !is_down(it))
@@ -236,7 +242,8 @@ fn flush(addresses: &[String], (access, token): (&AccessArgs, &Token), output: O
     let (path, mut progress) =
         (format!("{PATH}/checkpoint?flush"), Progress::new("shipping the last writes", 0, output));
     progress.begin(2);
-    // A restore takes only the checkpoints of eventual classes that the log has passed, so the log goes last.
+    // A restore uses a checkpoint of an eventually consistent class only if the shipped log reaches past its
+    // time. So wait for those checkpoints first, and then for the log.
     for is_log in [false, true] {
         let ask = |address: &str| Client::new(address, HTTP_TIMEOUT, Some(token.clone())).post(&path);
         let wanted_ms =
@@ -309,6 +316,7 @@ fn stop(args: &StopArgs, target: &Target<'_>, token: Token, output: Output) -> R
     })
 }
 
+/// Stores the plan in the catalog by compare-and-set, or removes it if `plan` is `None`.
 fn publish(
     plan: Option<String>,
     survey: &Survey,
@@ -362,6 +370,8 @@ fn statuses(addresses: &[String]) -> Result<Vec<(String, Status)>, Failure> {
     ask_all(addresses, |address| Client::new(address, HTTP_TIMEOUT, None).get(PATH))
 }
 
+/// Prints when the backup was stopped and what it can restore, and returns the failure that says that none
+/// runs.
 fn show_stopped(nodes: &[(String, Status)], output: Output) -> Failure {
     let newest =
         nodes.iter().map(|(_, it)| it).max_by_key(|it| it.stopped.map(|it| (it.restorable_ms, it.at_ms)));
@@ -384,9 +394,9 @@ fn show_stopped(nodes: &[(String, Status)], output: Output) -> Failure {
     Failure::new(Exit::Unhealthy, "no continuous backup runs; resume it with `quorate ctl backup start`")
 }
 
-/// Returns a warning if the nodes cannot verify the destination's contents. A single node without the mount
-/// is not enough for that.
-fn doubt(nodes: &[(String, Status)]) -> Option<String> {
+/// Returns a warning if the destination's contents are unverified: while a node is still comparing them, or
+/// if no node can. One node that cannot reach the destination causes no warning.
+fn unverified_warning(nodes: &[(String, Status)]) -> Option<String> {
     let is_comparing = nodes.iter().any(|(_, it)| it.is_unverified && it.error.is_none());
     let why =
         if is_comparing { "the nodes are comparing it with their records".into() } else { obstacle(nodes) };
@@ -396,7 +406,8 @@ fn doubt(nodes: &[(String, Status)]) -> Option<String> {
 
 fn status(addresses: &[String], output: Output) -> Result<(), Failure> {
     let nodes = statuses(addresses)?;
-    // The news of a loss takes a moment to reach all nodes.
+    // Use the most informative status. It prefers one that reports lost objects, because the other nodes
+    // learn of a loss a moment later.
     let order =
         |it: &&Status| (it.plan.as_ref().map(|plan| plan.since_ms), it.has_lost_objects, it.restorable_ms);
     let best = nodes.iter().map(|(_, it)| it).max_by_key(order);
@@ -424,7 +435,7 @@ fn status(addresses: &[String], output: Output) -> Result<(), Failure> {
                    "sent_log_bytes": log, "sent_checkpoint_bytes": checkpoints, "errors": errors})
         },
     );
-    doubt(&nodes)
+    unverified_warning(&nodes)
         .or(quorate_control::backup::continuous::warning(best))
         .map_or(Ok(()), |warning| Err(Failure::new(Exit::Unhealthy, warning)))
 }

@@ -1,4 +1,4 @@
-//! `quorate ctl groups create` and `drop`.
+//! `quorate ctl groups create` and `drop`: publishes the catalog versions that add or remove a class.
 
 use super::{AccessArgs, Target};
 use crate::exit::{Exit, Failure};
@@ -61,7 +61,8 @@ pub(super) fn run(
     result
 }
 
-/// The driver for a change, with the operator's key if that is needed.
+/// Returns the driver that publishes a change's catalog versions, with the operator's key if they must be
+/// signed.
 pub(super) fn connect(
     survey: &Survey,
     target: &Target<'_>,

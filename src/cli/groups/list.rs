@@ -58,7 +58,7 @@ fn groups_of(report: &Value) -> &[Value] {
     report["groups"].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// The version and the groups that most nodes report.
+/// Returns the catalog version and the groups that most nodes report.
 fn merge(answers: &Answers) -> Option<(&Value, Vec<Value>)> {
     let reports: Vec<&Value> = answers.values.iter().map(|(_, report)| report).collect();
     let is_alike = |a: &Value, b: &Value| {

@@ -107,7 +107,8 @@ fn enable(how: &HowArgs, target: &Target<'_>, mut token: Token, output: Output) 
     let key = known.clone().unwrap_or_else(|| SigningKey::from_entropy(random_bytes()));
     let request = Request::Trust(Trust::Enable(key.public()));
     if let Some(config) = target.config.filter(|_| known.is_none() && !how.dry_run) {
-        // A refusal must leave no file, because later commands would send its token.
+        // Do a dry run first. A refused change must leave no token file, because later commands would send
+        // that token.
         if target.submit(&request, true, (&how.access, token.clone()), output)?.membership.clients.is_empty()
         {
             return Err(Failure::usage(

@@ -10,7 +10,8 @@ use quorate_import::resp_client::Reply;
 use quorate_import::target::Target;
 use serde_json::{Value, json};
 
-/// Without a configuration there is no admin endpoint, and the totals of the node at `--to` stand for one partition.
+/// Reads each partition's quota and current size. Without a configuration no admin endpoint is known, so the
+/// totals of the node at `--to` are treated as one partition.
 pub(super) fn capacity(args: &ImportArgs, target: &mut Target) -> Result<Capacity, Failure> {
     let partitions = match args.cluster.config.as_deref().map(crate::settings::read).transpose()? {
         Some(config) => {

@@ -1,4 +1,4 @@
-//! The import from an RDB file, which is read once for each pass.
+//! The import from an RDB file. The file is read once for each pass: to validate, to copy and to compare.
 
 use crate::backup::progress::Progress;
 use crate::exit::{Exit, Failure};
@@ -9,10 +9,11 @@ use quorate_resp::rdb::{self, Next};
 use std::io::Read;
 use std::path::Path;
 
-/// `redis-cli --rdb -` keeps the hexadecimal mark that ends a diskless transfer.
+/// The length of the hexadecimal mark that ends a diskless transfer. `redis-cli --rdb -` leaves it at the end
+/// of the file.
 const END_MARK_BYTES: usize = 40;
 
-/// Returns the number of keys.
+/// Applies `pass` to every key of the file, and returns the number of keys.
 pub(super) fn read(
     path: &Path,
     pass: Pass,
@@ -38,7 +39,8 @@ pub(super) fn read(
         file.input.now = Some(now_ms());
         match file.advance().map_err(damaged)? {
             Next::Key(key) => {
-                // The cluster's key of that name may be newer than the file, so it stays.
+                // An expired key is only counted. The cluster's key of that name may be newer than the file,
+                // so it is not deleted.
                 let has_expired = !pass.visit(target, key, &mut |sink| file.value(sink).map_err(damaged))?;
                 target.report.expired_keys += usize::from(has_expired);
                 keys += 1;

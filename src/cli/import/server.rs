@@ -1,4 +1,6 @@
-//! The import from a running server: checks it, copies, follows until the cut-over, and compares.
+//! The import from a running Redis server, the *source*: checks it, copies its keys, and compares both sides.
+//! With `--follow` it keeps copying changes until the *cut-over*, when the operator stops the writers and
+//! presses Ctrl-C.
 
 use super::{ImportArgs, bar, begin_comparison};
 use crate::backup::count;
@@ -28,7 +30,9 @@ pub(super) struct Import<'a> {
     output: Output,
     /// The databases from which keys may have been deleted unnoticed. `None` stands for all.
     gaps: BTreeSet<Option<u64>>,
+    /// How often in a row the replication stream has broken.
     restarts: usize,
+    /// Set by Ctrl-C. `None` until the signal handler is installed.
     cut_over: Option<Arc<AtomicBool>>,
 }
 
@@ -171,6 +175,8 @@ impl<'a> Import<'a> {
         }
     }
 
+    /// Copies all keys, or `only` one database. Meanwhile it drains the follower's changed keys whenever its
+    /// backlog is half full.
     fn copy(&mut self, follower: &Follower, only: Option<u64>) -> Result<(), Failure> {
         let progress = &mut bar("copying keys", self.output);
         Ok(self.live.scan(Pass::Copy, only, self.target, progress, &mut |live, target| {
@@ -178,9 +184,10 @@ impl<'a> Import<'a> {
         })?)
     }
 
-    /// Returns `None` if the stream breaks before the cut-over.
+    /// Copies changed keys until the cut-over, and then up to the source's replication offset at that moment.
+    /// Returns the source's write counters at the cut-over, or `None` if the stream breaks first.
     fn copy_changes(&mut self, follower: &Follower) -> Result<Option<Writes>, Failure> {
-        let (mut end, mut keys, mut said_at) = (None, 0, Instant::now());
+        let (mut end, mut keys, mut reported_at) = (None, 0, Instant::now());
         let (say, mut is_announced, mut defect) = (self.output.progress(), false, None);
         while follower.end().is_none() {
             if !is_announced && !follower.counts_as_replica() {
@@ -212,12 +219,12 @@ impl<'a> Import<'a> {
             }
             let unread = info.offset().saturating_sub(offset);
             keys += copied;
-            if Duration::from_secs(10) < said_at.elapsed() {
+            if Duration::from_secs(10) < reported_at.elapsed() {
                 let (changed, took) = (count(keys, "key"), start.elapsed());
                 say(&format!(
                     "{changed} changed; the last round took {took:.0?}, with {unread} bytes unread"
                 ));
-                (keys, said_at) = (0, Instant::now());
+                (keys, reported_at) = (0, Instant::now());
             }
             // The pause keeps a large key that changes all the time from occupying the source.
             std::thread::sleep(start.elapsed().clamp(Duration::from_millis(50), Duration::from_secs(2)));
@@ -228,6 +235,7 @@ impl<'a> Import<'a> {
         Ok(None)
     }
 
+    /// Installs the Ctrl-C handler, and tells the operator that the cut-over may begin.
     fn announce(&mut self) {
         self.cut_over.get_or_insert_with(|| {
             let flag = Arc::default();

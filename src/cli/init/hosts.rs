@@ -68,7 +68,8 @@ pub(crate) fn warnings(names: &[String]) -> Vec<String> {
     nodes_of.iter().filter_map(warning).collect()
 }
 
-/// With `has_same_ports`, all nodes get the ports of node 1.
+/// Returns each node's files and addresses. With `has_same_ports`, all nodes get the ports of node 1.
+/// Non-empty `addresses` override the derived ones.
 pub(super) fn layouts(
     dir: &Path,
     count: usize,

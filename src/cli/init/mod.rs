@@ -281,9 +281,10 @@ struct Plan {
     /// Every cluster gets one, because any cluster may get a Byzantine-tolerant group later.
     operator: SigningKey,
     is_operator_new: bool,
+    /// The threshold keys, for the protocols that need them.
     dealings: Vec<Dealing>,
     segment_bytes: u64,
-    /// All nodes are on this machine.
+    /// Whether all nodes are on this machine.
     together: bool,
     security: Security,
 }
@@ -497,7 +498,7 @@ impl Plan {
         );
         let protocol =
             (!self.protocol.is_default()).then(|| format!("protocol = \"{}\"\n", self.protocol.name()));
-        // It bounds how early a faulty primary can expire keys.
+        // With zero trust, a small `clock_skew_max` bounds how early a faulty primary can expire keys.
         let skew = self.topology.token_key.as_ref().map(|_| "clock_skew_max = \"1s\"\n".into());
         let group: String = [protocol, self.layout.faulty.map(|f| format!("f = {f}\n")), skew]
             .into_iter()

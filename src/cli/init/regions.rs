@@ -12,8 +12,9 @@ use quorate_runtime::config::regions;
 /// The nodes of each region, unless `--nodes` or `--hosts` says otherwise.
 pub(crate) const NODES_PER_REGION: usize = 3;
 
-/// The class that is replicated across all regions, and the fewest regions that tolerate a faulty one.
+/// The name of the class that is replicated across all regions.
 const GLOBAL_CLASS: &str = "global";
+/// The fewest regions that tolerate one faulty region.
 const GLOBAL_REGIONS_MIN: usize = 4;
 
 /// The regions of a new cluster, in the order of their nodes.
@@ -58,7 +59,8 @@ impl RegionNames {
         &self.0[usize::from(node.0 - 1) * self.0.len() / nodes]
     }
 
-    /// One class for each region, which never leaves it, and the global class if it can tolerate a faulty region.
+    /// Returns one class for each region, whose data stays in that region, and the global class if there are
+    /// enough regions for it.
     pub fn classes(&self) -> Vec<Definition> {
         let regional = |region: &String| Definition {
             locality: Locality::within(region),

@@ -85,8 +85,8 @@ impl Topology {
         Topology { groups: self.groups.iter().cloned().chain(regional).collect(), ..self.clone() }
     }
 
-    /// Returns the topology with a table for each replica set of the default class, if `--replicas` was
-    /// given.
+    /// Expands `--replicas` into explicit class definitions: one for each set of nodes that holds a partition
+    /// of the default class.
     pub fn with_replica_sets(mut self, protocol: ProtocolKind, nodes: usize) -> Result<Topology, Failure> {
         let Some(replicas) = self.replicas.take() else { return Ok(self) };
         let (all, mut regions): (NodeSet, _) =
@@ -118,7 +118,8 @@ impl Topology {
             .collect()
     }
 
-    /// Names the flag instead of a line in a configuration file that has not been written.
+    /// Converts a configuration error so that it names the flag, instead of a line in a file that has not
+    /// been written.
     pub fn blame(error: ConfigError) -> Failure {
         match error {
             ConfigError::BadValue(bad) if bad.key.starts_with(GROUPS_KEY) => {

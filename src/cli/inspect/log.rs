@@ -1,4 +1,7 @@
 //! `quorate inspect log`: verifies the write-ahead log of every shard and summarizes its groups.
+//!
+//! An *era* is the period in which a group runs one protocol. Each switch of protocol starts a new one, which
+//! has its own id in the log.
 
 use super::{LogArgs, bar};
 use crate::exit::Failure;
@@ -73,8 +76,8 @@ fn with(mut object: Value, field: &str, value: Value) -> Value {
 }
 
 impl Logs {
-    /// Reads and verifies the log of every shard. `tell` gets each line with its shard, and may print.
-    pub(super) fn read(dir: &Path, mut tell: Option<&mut dyn FnMut(u16, Line)>) -> Result<Logs, Failure> {
+    /// Reads and verifies the log of every shard. `on_line` gets each line with its shard, and may print.
+    pub(super) fn read(dir: &Path, mut on_line: Option<&mut dyn FnMut(u16, Line)>) -> Result<Logs, Failure> {
         let identity = inspect::identity(dir)?;
         let entries = std::fs::read_dir(dir).map_err(|error| Failure::io(dir, "read it", &error))?;
         let shard_of =
@@ -86,12 +89,12 @@ impl Logs {
                 bar.set_length(total);
                 bar.set_position(done);
             };
-            let mut tell = |line| {
-                if let Some(tell) = &mut tell {
-                    bar.suspend(|| tell(shard, line));
+            let mut on_line = |line| {
+                if let Some(on_line) = &mut on_line {
+                    bar.suspend(|| on_line(shard, line));
                 }
             };
-            let report = inspect::log(dir, identity, shard, &mut progress, &mut tell);
+            let report = inspect::log(dir, identity, shard, &mut progress, &mut on_line);
             bar.finish_and_clear();
             report
         };

@@ -19,7 +19,8 @@ fn is_left_out(knob: &Knob) -> bool {
         || ["placement.cpus", "placement.first_core"].contains(&knob.key)
 }
 
-/// The lines of each section. The settings that must agree are written even where they have their defaults.
+/// Returns the TOML lines to copy, by section. Settings that must be equal on all nodes are written even if
+/// they have their default values.
 pub(super) fn sections(layers: &Layers) -> BTreeMap<&'static str, String> {
     let mut sections = BTreeMap::<_, String>::new();
     for (knob, value, _) in layers.all().filter(|(knob, ..)| !is_rewritten(knob) && !is_left_out(knob)) {

@@ -77,7 +77,8 @@ fn rotate_operator(session: &Session<'_>, to: &Path) -> Result<(), Failure> {
     let request = |new| Request::RotateOperator(Box::new(new));
     // A repeated command finds the key of its first attempt.
     if !to.exists() {
-        // No key is made for a change that would be refused.
+        // Do a dry run with a throwaway key first, so that no key file is made for a change that would be
+        // refused.
         let old = session.operator_key()?;
         let stand_in = request(SigningKey::generate_operator(random_bytes(), old.is_post_quantum()));
         let options = Options {
@@ -170,7 +171,8 @@ impl Rotation<'_> {
         })
     }
 
-    /// A spare whose certificate has expired could not take over. Returns a line for each.
+    /// Renews the TLS certificates of the spares, which could not take over with an expired one. Returns a
+    /// line of text for each.
     fn renew_spares(&self) -> Result<String, Failure> {
         if self.config.tls.is_none() {
             return Ok(String::new());
@@ -189,6 +191,7 @@ impl Rotation<'_> {
         Ok(healing::spares(&state).iter().map(renew).collect())
     }
 
+    /// Returns the note that no certificate was renewed, or nothing if the cluster has no TLS.
     fn unrenewed(&self) -> &'static str {
         let note = "\nnote: no certificate was renewed; pass --ca-key FILE, unless another CA renews them";
         if self.config.tls.is_some() { note } else { "" }
@@ -207,6 +210,7 @@ impl Rotation<'_> {
         Err(Failure::new(Exit::Unhealthy, message))
     }
 
+    /// Waits up to `wait` for all members to reach the epoch of `now`, and returns those that have not.
     fn lagging(&self, now: &Membership, wait: Duration) -> Vec<MemberId> {
         block_on(rekey::await_members(now, self.config, &self.session.control.token, wait))
     }

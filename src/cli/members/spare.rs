@@ -1,4 +1,7 @@
-//! `quorate ctl members add --role spare`, `remove` of a spare, and the renewal of approvals after other commands.
+//! `quorate ctl members add --role spare`, and `remove` of a spare.
+//!
+//! An *approval* is the operator's advance authorization for a spare to replace a failed member. Changes of
+//! members, keys or groups invalidate it, so those commands renew it.
 
 use super::{HowArgs, Newcomer, Session};
 use crate::exit::Failure;
@@ -73,7 +76,7 @@ pub(crate) fn renew(control: &Control<'_>, key_file: &Path) {
     }
 }
 
-/// Returns false if the node is not a spare.
+/// Withdraws a spare. Returns false, and does nothing, if the node is not a spare.
 pub(super) fn remove(
     id: MemberId,
     addresses: &[String],

@@ -1,4 +1,5 @@
-//! `quorate plan calibrate`: times the disk, runs a few short benchmarks, and saves the costs that explain them.
+//! `quorate plan calibrate`: times the disk, runs a few short benchmarks, fits the planner's cost model to
+//! their results, and saves it.
 
 use super::report;
 use crate::exit::{Exit, Failure};
@@ -17,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// The file that the disk is timed with, and the sizes of its small and large writes.
+/// The size of the file that the disk is timed with, and of its small and large writes.
 const FILE_BYTES: usize = 64 << 20;
 const SMALL_BYTES: usize = 4 << 10;
 const LARGE_BYTES: usize = 1 << 20;
@@ -35,9 +36,10 @@ pub(super) struct CalibrateArgs {
     calibration: Option<PathBuf>,
 }
 
-/// A calibration, and its file unless it is the built-in one.
+/// The planner's cost model, with the file that it was read from unless it is the built-in one.
 pub(super) struct Model {
     pub calibration: Calibration,
+    /// Corrections to the modelled CPU cost of each role that a thread can run, such as `store` or `log`.
     pub roles: RoleFactors,
     pub file: Option<PathBuf>,
 }
@@ -119,8 +121,8 @@ fn time_disk(dir: &Path) -> std::io::Result<([f64; 5], f64)> {
     (0..FILE_BYTES).step_by(LARGE_BYTES).try_for_each(|at| file.write_all_at(&bytes, at as u64))?;
     file.sync_all()?;
     let times_us = |size: usize| -> std::io::Result<Vec<f64>> {
-        let (begun, mut times) = (Instant::now(), Vec::new());
-        while begun.elapsed() < TIMED_FOR {
+        let (started, mut times) = (Instant::now(), Vec::new());
+        while started.elapsed() < TIMED_FOR {
             let write = Instant::now();
             file.write_all_at(&bytes[..size], (times.len() * size % FILE_BYTES) as u64)?;
             file.sync_data()?;
@@ -145,12 +147,14 @@ fn flags(setup: &Setup) -> String {
     )
 }
 
+/// Runs all calibration benchmarks: first those that fit the overall costs, then those with several threads
+/// that fit the cost of each role.
 fn measure_all(dir: &Path, output: Output) -> Result<(Vec<Sample>, Vec<RoleSample>), Failure> {
     let (probes, role_probes) = (fit::probes(), fit::role_probes());
-    let (count, mut begun) = (probes.len() + role_probes.len(), 0);
+    let (count, mut started) = (probes.len() + role_probes.len(), 0);
     let mut run = |flags: String| {
-        begun += 1;
-        output.progress()(&format!("benchmark {begun} of {count}: {flags}"));
+        started += 1;
+        output.progress()(&format!("benchmark {started} of {count}: {flags}"));
         Run::of(flags, dir)
     };
     let (mut samples, mut role_samples) = (Vec::new(), Vec::new());

@@ -1,18 +1,21 @@
-//! [`Estimate`]: a prediction with the band in which a measurement should lie.
+//! [`Estimate`]: a prediction together with its *band*, the range in which a real measurement is likely to fall.
 
 use super::calibrate::Model;
 use quorate_bench::units::grouped;
 use quorate_sim::capacity::{Calibration, Prediction, Setup};
 
-/// The band's ends are simulated on a host that is this much slower and faster. So it is narrow where the network or the disk decides.
+/// The band's ends are simulated on hosts that are slower and faster by this factor. So the band is narrow
+/// where the network or the configured disk latency is the limit.
 const HOST_FACTOR: f64 = 1.3;
-/// The ends then move out by this factor, for what the model leaves out.
+/// The band is then widened by this factor, to allow for effects that the model ignores.
 const MODEL_FACTOR: f64 = 1.15;
 
 pub(super) struct Estimate {
     pub partitions: usize,
     pub prediction: Prediction,
+    /// The band of the throughput, as its low and high end.
     pub per_second: [f64; 2],
+    /// The band of the median latency.
     pub p50_us: [f64; 2],
 }
 
@@ -65,7 +68,7 @@ pub(super) fn rounded(value: f64) -> f64 {
     format!("{value:.1e}").parse().unwrap_or(value)
 }
 
-/// An offered rate that is met is exact.
+/// Formats the predicted throughput. It is rounded, unless the cluster keeps up with the offered rate.
 pub(super) fn rate(prediction: &Prediction) -> String {
     grouped(if prediction.bottleneck == "none" {
         prediction.per_second

@@ -73,8 +73,8 @@ pub(super) fn run(args: &PlanArgs, model: &Model, output: Output) -> Result<(), 
     }
 }
 
-/// The cores and shards to try, in order. Threads come first, because clients pay nothing for them. More shards then split the roles
-/// that have only one thread.
+/// Returns the pairs of cores and shards to try, in order. More cores come first, because more threads need
+/// no change in the clients. More shards then parallelise the roles that have only one thread per shard.
 fn layouts(args: &PlanArgs) -> Vec<(u8, u8)> {
     let sizes = args.cores.map_or(CORES.to_vec(), |cores| vec![cores]);
     let mut layouts: Vec<_> = sizes.iter().map(|cores| (*cores, args.shards.unwrap_or(1))).collect();
@@ -111,7 +111,7 @@ fn smallest(
         let estimate = args.estimate(prediction, &setup, model);
         let behind = (estimate.per_second[0] < rate as f64).then(|| format!("only {}/s", estimate.rates()));
         let miss = behind.or_else(|| slo.exceeded(&report::latency(&estimate.prediction)));
-        // More cores shorten no round trip.
+        // Try a larger host only if a thread is busy, because more cores do not shorten a round trip.
         let needs_cores = miss.is_some() && 0.5 < estimate.prediction.utilization.thread;
         last = Some(Candidate { setup, estimate, miss });
         if !needs_cores {

@@ -30,6 +30,7 @@ struct OpenBackup {
     path: PathBuf,
     scratch: TempDir,
     cache_bytes: u64,
+    /// The temporary directory for the long values of the group being read.
     values: Mutex<Option<TempDir>>,
 }
 

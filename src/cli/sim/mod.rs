@@ -1,5 +1,8 @@
-//! `quorate sim`: runs many seeds through the simulator on all cores, traces a single seed, or minimises a
-//! failing run.
+//! `quorate sim`: runs many seeds through the simulator on all cores (a *sweep*), traces a single seed, or
+//! minimises a failing run.
+//!
+//! A *finding* is a seed whose run violates a property. A *canary* is a deliberate bug that can be switched
+//! on, to check that the simulator detects it.
 
 pub(crate) mod runs;
 
@@ -204,7 +207,7 @@ fn sweep(args: &SimArgs, output: Output) -> Result<(), Failure> {
     let (seeds, options) = (args.range(), args.options());
     let runs = Runs::new()?;
     let run: Run<'_> = &|seed, options| runs.run(seed, options);
-    let begun = Instant::now();
+    let started = Instant::now();
     let bar = bar(seeds.end - seeds.start);
     let done = |tally: &Tally| {
         bar.set_position(tally.seeds);
@@ -214,14 +217,14 @@ fn sweep(args: &SimArgs, output: Output) -> Result<(), Failure> {
         }
     };
     let time = args.time.map(Duration::from_secs);
-    let goes_on = || time.is_none_or(|time| begun.elapsed() < time);
+    let goes_on = || time.is_none_or(|time| started.elapsed() < time);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let jobs = args.jobs.map_or(cores, |jobs| jobs as usize);
     let findings_max = FINDINGS_MAX;
     let tally =
         sweep::sweep(&Sweep { seeds, options, run, jobs, findings_max, goes_on: &goes_on, done: &done });
     bar.finish_and_clear();
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     let smallest = if args.shrink { tally.findings.first().map(|first| minimise(first, run)) } else { None };
     output.print(
         || to_text(&tally, &options, jobs, seconds, smallest.as_ref()),

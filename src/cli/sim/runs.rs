@@ -122,6 +122,7 @@ impl Drop for Runner {
     }
 }
 
+/// Encodes a run's result as a worker's JSON answer. `read` decodes it.
 fn written(result: &Result<Outcome, Violation>) -> Value {
     match result {
         Ok(outcome) => {

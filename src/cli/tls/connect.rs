@@ -58,7 +58,8 @@ impl ConnectArgs {
         Ok(configured.or_else(|| is_asked.then(Trust::default)).map(with_flags))
     }
 
-    /// Makes all later connections of this process follow the flags, and else `config`. `wants_tls` is what the endpoints or flags imply.
+    /// Configures TLS and the read token for all later connections of this process, from the flags or else
+    /// from `config`. `wants_tls` says that an endpoint's scheme or another flag asks for TLS.
     pub fn install(&self, config: Option<&Resolved>, wants_tls: bool) -> Result<(), Failure> {
         let tls = self.connector(config, wants_tls)?;
         let is_closed = config.is_some_and(|config| !config.admin.open_reads);
@@ -67,7 +68,8 @@ impl ConnectArgs {
             admin.read_token_file.as_ref().filter(|file| file.exists()).unwrap_or(&admin.token_file)
         });
         let read_token = match self.token_file.as_ref().or(configured).map(|file| Token::read(file)) {
-            // Otherwise reads may be open, and a command that needs the token reads it itself.
+            // An unreadable token is an error only if reads certainly need one. Otherwise they may be open,
+            // and a command that needs the token reads it itself.
             Some(Err(error)) if tls.is_some() || is_closed => {
                 return Err(Failure::new(Exit::Io, error.to_string()));
             }
@@ -115,7 +117,8 @@ pub(crate) struct BenchSecurity {
 }
 
 impl BenchSecurity {
-    /// The arguments with what these flags imply, and the directory of the local cluster's certificates.
+    /// Returns the bench's arguments with the settings that these flags imply, and the temporary directory of
+    /// the local cluster's certificates. `admins_of` finds the admin endpoints of a configured cluster.
     pub fn apply(
         &self,
         args: &BenchArgs,

@@ -134,7 +134,8 @@ pub(crate) fn replace_authority(dir: &Path, nodes: &[NodeLayout], key: &Path) ->
     nodes.iter().try_for_each(|node| issue(&authority, dir, node.id.0.into(), node))
 }
 
-/// A node that joins the cluster of `config`, and protects itself like the node of that configuration.
+/// Writes the TLS files and settings of a joining `node` into `dir`, to match the existing node whose
+/// configuration is `config`.
 pub(crate) struct Joining<'a> {
     pub config: &'a Resolved,
     pub node: &'a NodeLayout,
@@ -142,7 +143,8 @@ pub(crate) struct Joining<'a> {
 }
 
 impl Joining<'_> {
-    /// The settings of `[tls]` that name files which all nodes share: key, new name and present path.
+    /// The `[tls]` settings that name files which all nodes share. Each is the setting's key, the copy's file
+    /// name, and the original's path.
     fn shared(&self) -> Vec<(&'static str, &'static str, &Path)> {
         let Some(tls) = &self.config.tls else { return Vec::new() };
         let all = [
@@ -153,7 +155,8 @@ impl Joining<'_> {
         all.into_iter().filter_map(|(key, name, path)| Some((key, name, path.as_deref()?))).collect()
     }
 
-    /// A new node must match its cluster, so it cannot get TLS by default. Without TLS it leaves loopback only with `--plaintext`.
+    /// Checks `--plaintext` against the cluster. A new node must match its cluster, so it cannot turn TLS on
+    /// by itself. In a cluster without TLS, it may listen beyond loopback only with `--plaintext`.
     pub fn check_plaintext(&self, plaintext: bool) -> Result<(), Failure> {
         match (&self.config.tls, plaintext) {
             (Some(_), true) => Err(Failure::usage(

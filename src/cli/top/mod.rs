@@ -1,4 +1,5 @@
-//! `quorate ctl top`: a live view of nodes, threads, groups, rates and stages in the terminal.
+//! `quorate ctl top`: a live view of nodes, threads, groups, rates and stages in the terminal. A *stage* is
+//! one timed step of a write, such as the log sync.
 
 mod threads;
 
@@ -28,10 +29,11 @@ use threads::Threads;
 
 /// Rates cover this many intervals, because a node's metrics can be a second old.
 const INTERVALS: usize = 3;
-/// A border, a header and one row.
+/// The height of the smallest table: its two borders, a header and one row.
 const TABLE_LINES_MIN: u16 = 4;
 const VERDICT_LINES_MAX: usize = 5;
 const HISTORY_MAX: usize = 512;
+/// How long each pass of the loop waits for a key press.
 const KEYS_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Args, Debug)]
@@ -91,7 +93,7 @@ fn show(
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, stop.clone())?;
     }
-    // Reading spins for ever once the terminal has closed, so the loop must not wait for it.
+    // Keys are read on another thread, because `event::read` spins forever once the terminal has closed.
     let (sender, events) = mpsc::sync_channel(1);
     std::thread::spawn(move || while sender.send(event::read()).is_ok() {});
     let (mut view, mut history, mut scroll) = (View::of(&first, &first), VecDeque::new(), 0usize);
@@ -164,7 +166,8 @@ fn state(sample: &Sample, member: &MemberView) -> String {
     .into()
 }
 
-/// The most committed entries that a node has not applied, in one group or in any.
+/// Returns the number of committed entries that a node has not applied yet: in the group `only`, or else the
+/// maximum over its groups.
 fn lag(sample: &Sample, node: u32, only: Option<u32>) -> Option<u64> {
     let members = &sample.overview.members;
     let replicas = |member: &'_ MemberView| {
@@ -213,7 +216,8 @@ fn node_row(sample: &Sample, member: &MemberView, node: Option<&Summary>) -> Vec
     cells
 }
 
-/// The rate of the commands of one class that `counts` has for each node.
+/// Returns the per-second rate, summed over the nodes, of a class's refused or failed commands. `counts`
+/// selects which counter to read.
 fn unserved(
     [earlier, later]: [&Sample; 2],
     activity: &Activity,

@@ -4,7 +4,7 @@ use crate::activity::{Sample, row, show_seconds};
 use quorate_replica::status::threads::ThreadTime;
 use serde::Serialize;
 
-/// A Byzantine node can send any text as its roles.
+/// The roles are truncated to this length, because a Byzantine node can send any text.
 const ROLES_CHARS_MAX: usize = 80;
 
 #[derive(Debug, Serialize)]
@@ -19,7 +19,7 @@ pub(super) struct Thread {
     cpu_us_per_op: Option<f64>,
 }
 
-/// By node and number.
+/// The threads, sorted by node and number.
 #[derive(Default)]
 pub(super) struct Threads(pub Vec<Thread>);
 

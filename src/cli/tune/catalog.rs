@@ -1,4 +1,5 @@
-//! The knobs and profiles of `tuning/`. The two links in this folder keep those files inside the published crate.
+//! Loads the *knobs* (host settings) and the *profiles* (their wanted values) of `tuning/`. Two symbolic
+//! links in this folder keep those files inside the published crate.
 
 use crate::Failure;
 use quorate_core::limits::CORES_MAX;
@@ -50,7 +51,7 @@ pub(super) enum Severity {
     Error,
 }
 
-/// `tuning/knobs.toml` explains the fields.
+/// One kernel or hardware setting. `tuning/knobs.toml` explains the fields.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Knob {
@@ -183,7 +184,8 @@ impl Profile {
     }
 }
 
-/// Sizes, booleans and capitals are read as in a configuration.
+/// Normalises a profile's value to the form that the knob accepts. Sizes, booleans and capitals are read as
+/// in a configuration.
 fn accepted_form(knob: &Knob, typed: String) -> String {
     // A knob that takes an amount has no value for "on".
     let words =

@@ -9,7 +9,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Component, Path};
 
-/// Under `/run`, because a reboot resets the settings too. Only root can write there, unlike in a node's directory.
+/// Where the old values are saved. It is under `/run`, because a reboot resets the settings too. Only root
+/// can write there, unlike in a node's directory.
 const SAVED_DIRECTORY: &str = "run/quorate-tune";
 const SAVED_FILE: &str = "saved.json";
 

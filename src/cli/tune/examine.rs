@@ -1,4 +1,7 @@
-//! Finds the current value of each knob on a host, and what to write to get the wanted one. It changes nothing.
+//! Finds the current value of each knob (host setting), and what to write to get the wanted one. It changes
+//! nothing.
+//!
+//! The *housekeeping* CPUs are those that the node's data plane leaves to interrupts and other programs.
 
 use super::catalog::{Compare, Kind, Knob};
 use super::host::{Cpus, Mount, Root, idle_states, irqs, list_of, mask_of, short_mask};
@@ -12,7 +15,7 @@ pub(super) struct Target {
     /// For a file, its path below the root.
     pub name: String,
     pub current: String,
-    /// `None` if it is only reported.
+    /// The wanted value, or `None` if the profile has none and the value is only reported.
     pub wanted: Option<String>,
     pub differs: bool,
     /// What `apply` writes into the file.
@@ -24,9 +27,11 @@ impl Target {
     fn reported(name: impl Into<String>, current: impl Into<String>) -> Target {
         Target { name: name.into(), current: current.into(), wanted: None, differs: false, cure: None }
     }
+    /// Sets the wanted value. `holds` says whether the current value satisfies it.
     fn wanting(self, wanted: impl Into<String>, holds: bool) -> Target {
         Target { wanted: Some(wanted.into()), differs: !holds, ..self }
     }
+    /// Sets the value that `apply` writes, if the current one differs.
     fn cured_by(self, value: impl Into<String>) -> Target {
         Target { cure: self.differs.then(|| value.into()), ..self }
     }
@@ -65,7 +70,8 @@ pub(super) struct Host {
 }
 
 impl Host {
-    /// `wanted` is empty if the profile leaves the knob out. The result is empty if the host lacks the knob.
+    /// Returns a knob's targets on this host, which are none if the host lacks the knob. `wanted` is empty if
+    /// the profile leaves the knob out.
     pub fn examine(&self, knob: &Knob, wanted: &[String]) -> Vec<Target> {
         let number = wanted.first().and_then(|text| text.parse::<u64>().ok());
         let word = wanted.first().map(String::as_str);
@@ -131,7 +137,7 @@ impl Host {
         names.iter().filter_map(examine).collect()
     }
 
-    /// The file holds the smallest, the initial and the largest size.
+    /// Examines the largest TCP buffer size. The file holds the smallest, the initial and the largest size.
     fn tcp_buffers(&self, path: &str, least: Option<u64>) -> Option<Target> {
         let sizes = self.file(path)?.current;
         let (others, largest) = sizes.rsplit_once(' ')?;
@@ -184,6 +190,8 @@ impl Host {
         targets
     }
 
+    /// Examines receive packet steering. With `housekeeping`, packets are steered to those CPUs only if the
+    /// card has fewer queues than there are such CPUs.
     fn rps(&self, nic: &str, wanted: Option<&str>) -> Vec<Target> {
         let (queues, cpus) = (self.queues(nic, "rx-"), self.housekeeping_near(nic));
         let steers = wanted == Some("housekeeping") && queues.len() < cpus.len();
@@ -194,6 +202,7 @@ impl Host {
             .collect()
     }
 
+    /// Examines transmit packet steering, which should spread the online CPUs evenly over the card's queues.
     fn xps(&self, nic: &str, is_wanted: bool) -> Vec<Target> {
         let (queues, online) = (self.queues(nic, "tx-"), self.root.online());
         let examine = |(index, queue): (usize, &String)| {
@@ -219,7 +228,8 @@ impl Host {
         })
     }
 
-    /// The `disable` files of the idle states that take too long, or of all if there is no limit.
+    /// Examines the `disable` file of each idle state of a CPU. A state whose exit latency exceeds `most`
+    /// microseconds should be disabled.
     fn c_states(&self, cpu: usize, most: Option<u64>) -> Vec<Target> {
         let examine = |state: &String| {
             let latency: u64 = self.root.read(&format!("{state}/latency"))?.parse().ok()?;

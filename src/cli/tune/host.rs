@@ -64,7 +64,7 @@ pub(super) fn mask_of(cpus: &Cpus) -> String {
     short_mask(&text.join(","))
 }
 
-/// The kernel pads a mask to its number of CPUs.
+/// Strips the leading zeros with which the kernel pads a CPU mask.
 pub(super) fn short_mask(mask: &str) -> String {
     Some(mask.trim_start_matches(['0', ','])).filter(|rest| !rest.is_empty()).unwrap_or("0").to_owned()
 }

@@ -1,4 +1,7 @@
-//! `quorate tune`: compares a host with a profile of `tuning/`, changes its settings, and restores them.
+//! `quorate tune`: compares a host with a profile, changes its settings, and restores them.
+//!
+//! A *knob* is one kernel or hardware setting, listed in `tuning/knobs.toml`. A *profile* gives the wanted
+//! value of each knob.
 
 mod catalog;
 mod change;

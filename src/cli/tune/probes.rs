@@ -9,7 +9,8 @@ const BLOCK: [u8; 4096] = [0xA5; 4096];
 const WRITES_MAX: usize = 500;
 const MEASURE_FOR: Duration = Duration::from_secs(2);
 
-/// On this machine it tries the system call, because a seccomp filter can refuse what the sysctl allows.
+/// Reports whether io_uring is allowed. On the real machine it tries the system call, because a seccomp
+/// filter can refuse what the sysctl allows.
 pub(super) fn io_uring(root: &Root) -> Option<String> {
     if root.is_this_machine() {
         return Some(
@@ -27,8 +28,8 @@ pub(super) fn sync_micros(directory: &Path) -> std::io::Result<(u64, u64)> {
     let file = tempfile::tempfile_in(directory)?;
     file.write_all_at(&BLOCK.repeat(WRITES_MAX), 0)?;
     file.sync_all()?;
-    let (begun, mut micros) = (Instant::now(), Vec::new());
-    while micros.is_empty() || (micros.len() < WRITES_MAX && begun.elapsed() < MEASURE_FOR) {
+    let (started, mut micros) = (Instant::now(), Vec::new());
+    while micros.is_empty() || (micros.len() < WRITES_MAX && started.elapsed() < MEASURE_FOR) {
         let before = Instant::now();
         file.write_all_at(&BLOCK, (micros.len() * BLOCK.len()) as u64)?;
         file.sync_data()?;

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 /// A cell of the table names at most this many different values.
 const VALUES_SHOWN: usize = 3;
 
+/// One knob (host setting), with the state of each file, device or measurement that it covers.
 pub(super) struct Finding {
     pub knob: Knob,
     pub targets: Vec<Target>,

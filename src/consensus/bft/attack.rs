@@ -1,5 +1,6 @@
-//! Fault injection for tests: the names of the attacks, and the messages that Byzantine replicas send. Each protocol implements the attacks
-//! that apply to it.
+//! Fault injection for tests: the names of the attacks, and the messages that Byzantine replicas send. Each
+//! protocol implements the attacks that apply to it. An *assignment* is a pre-prepare's choice of a value for
+//! a slot, and a *collector* is a primary that relays the backups' votes.
 
 use quorate_core::base::NodeId;
 use quorate_core::wire::Message as Any;

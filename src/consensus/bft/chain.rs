@@ -6,10 +6,11 @@
 //! answers from `f + 1` members would not do, because those members may have left, and their answers convince
 //! no third party.
 //!
-//! A new replica's configuration lists the initial members, because the handshake covers them, and lists the
-//! new replica separately. `ctl members add` writes the new replica's charter file once the epoch has begun.
-//! The file holds the whole chain, so the new replica can serve it after the initial members are gone. If no
-//! node has the whole chain, the file holds what `f + 1` nodes agree on, counting each address once.
+//! A new replica's configuration lists the initial members, because peers compare them in the handshake, and
+//! lists the new replica separately. `ctl members add` writes the new replica's charter file once the epoch
+//! has begun. The file holds the whole chain, so the new replica can serve it after the initial members are
+//! gone. If no node has the whole chain, the file holds what `f + 1` nodes agree on, counting each address
+//! once.
 
 use super::{EpochCertificate, Quorum};
 use quorate_core::base::{GroupId, NodeId, NodeSet, Slot};

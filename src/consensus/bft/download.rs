@@ -1,9 +1,10 @@
 //! The two sides of a certified state transfer (Castro and Liskov, TOCS 2002, 6.2): [`Download`] chooses a
-//! source and requests chunks, and [`Uploads`] answers the requests of others.
+//! *source*, the peer to fetch from, and requests chunks. [`Uploads`] answers the requests of others. A state
+//! is *certified* if a quorum has signed its digest.
 //!
-//! A download first fetches the manifest: the digests of the state's ranges, which together hash to the
-//! certified digest. It then fetches the ranges in which the local snapshot differs. The node verifies and
-//! writes them. Verified ranges are kept, so a transfer continues with another source where it stopped.
+//! A state is divided into numbered *ranges*. A download first fetches the *manifest*: the digests of the
+//! ranges, which together hash to the certified digest. It then fetches the ranges in which the local
+//! snapshot differs. The node verifies and writes them, and keeps the verified ones.
 //!
 //! If the source sends invalid data, disconnects or is too slow, another source continues from the same
 //! point. Slow sources are tried last from then on, and the time allowed doubles only after `f + 1` sources
@@ -81,15 +82,18 @@ pub(crate) fn sort_offers(offers: &mut [Offer], me: NodeId) {
 #[derive(Clone, Debug)]
 pub(crate) struct Download<M> {
     current: Option<Current>,
+    /// The id of the newest response that was requested (`ChunkRequest::round`).
     round: u64,
-    /// The sources that lacked a state, sent a false one or were too slow. All others are asked before them.
+    /// The offers (slot and source) whose source lacked the state, sent a false one or was too slow. All
+    /// other offers are tried before them.
     failed: SortedSet<(Slot, NodeId)>,
-    /// Whether to ask a source for each of its offered states, even if it has named another one. It is set in
-    /// every second pass over the offers, because a source that has restarted may name a state that it lacks,
-    /// and have another.
+    /// Whether to ask a source for each of its offered states, even after it has answered that it has one
+    /// other state. It is set in every second pass over the offers, because a source that has restarted may
+    /// name a state that it lacks, and still have another.
     asks_for_each: bool,
-    /// The sources that were too slow since the last installed state, and how often that happened.
+    /// The sources that were too slow since the last installed state.
     slow: NodeSet,
+    /// How often a source was too slow since the last installed state.
     slow_times: u32,
     messages: PhantomData<M>,
 }
@@ -105,11 +109,12 @@ struct Current {
     /// The response's size and the state's timestamp, as the first chunk has claimed them.
     whole: Option<(u64, Stamp)>,
     /// When data last arrived.
-    moved_at: Instant,
+    last_data_at: Instant,
     /// When the first chunk was requested.
     asked_at: Instant,
     /// The offsets of the open requests, from `next` on, and when each was sent.
     open: VecDeque<(u64, Instant)>,
+    /// Limits the number of open requests.
     window: Window,
 }
 
@@ -179,7 +184,8 @@ impl<M: TransferMessages> Download<M> {
         *self = Download { round: self.round, ..Download::default() };
     }
 
-    /// Repeats a request, or leaves a source that is silent for `timeout` or too slow. `weak` is `f + 1`.
+    /// Repeats a request, or switches to another source if this one is silent for `timeout` or too slow.
+    /// `weak` is `f + 1`.
     pub fn retry(
         &mut self,
         now: Instant,
@@ -192,7 +198,7 @@ impl<M: TransferMessages> Download<M> {
         let first_byte =
             timeout * RESPONSE_FACTOR * (1 << (self.slow_times / weak as u32).min(DOUBLINGS_MAX));
         let is_slow = first_byte + Duration::from_micros(current.next) <= now.since(current.asked_at);
-        match (timeout <= now.since(current.moved_at), current.is_complete()) {
+        match (timeout <= now.since(current.last_data_at), current.is_complete()) {
             // The node is copying a lot of local data, or has lost a chunk. The source is not at fault, and
             // keeps the state as long as it is requested.
             (true, true) => self.begin(now, offer, out),
@@ -206,10 +212,11 @@ impl<M: TransferMessages> Download<M> {
             (false, false) if current.open.front().is_some_and(|(_, sent)| timeout <= now.since(*sent)) => {
                 current.restart::<M>(now, out)
             }
-            // No later chunk will show that a pipelined request was dropped.
+            // A pipelined request is still unanswered although an earlier one was answered. With a window of
+            // one, no later chunk would reveal that it was dropped, so repeat it now.
             (false, false)
                 if current.window.size() == 1
-                    && current.open.front().is_some_and(|(_, sent)| *sent < current.moved_at) =>
+                    && current.open.front().is_some_and(|(_, sent)| *sent < current.last_data_at) =>
             {
                 current.window.lost();
                 current.restart::<M>(now, out);
@@ -222,7 +229,7 @@ impl<M: TransferMessages> Download<M> {
     /// state that the last source claims to have instead. That claim may be false, so other sources are tried
     /// before another state is.
     pub fn choose_source(&mut self, now: Instant, has: Option<Slot>, offers: &[Offer], out: &mut Outbox) {
-        let (begun, key) = (self.target(), |offer: &Offer| (offer.state.slot, offer.source));
+        let (previous_target, key) = (self.target(), |offer: &Offer| (offer.state.slot, offer.source));
         if let Some(Current { offer: last, .. }) = self.current.take() {
             let is_denied = |offer: &&Offer| offer.source == last.source && Some(offer.state.slot) != has;
             self.failed.insert(key(&last));
@@ -233,7 +240,9 @@ impl<M: TransferMessages> Download<M> {
         self.failed.retain(|failed| offers.iter().any(|offer| key(offer) == *failed));
         let open = offers.iter().filter(|offer| !self.failed.contains(&key(offer)));
         // A source that was slow with one state is also tried last for the next state.
-        match open.min_by_key(|offer| (self.slow.contains(offer.source), Some(offer.state) != begun)) {
+        match open
+            .min_by_key(|offer| (self.slow.contains(offer.source), Some(offer.state) != previous_target))
+        {
             Some(offer) => self.begin(now, *offer, out),
             None => {
                 self.asks_for_each ^= !self.failed.is_empty();
@@ -257,7 +266,7 @@ impl<M: TransferMessages> Download<M> {
             ranges,
             next: 0,
             whole: None,
-            moved_at: now,
+            last_data_at: now,
             asked_at: now,
             open: VecDeque::new(),
             window,
@@ -265,11 +274,12 @@ impl<M: TransferMessages> Download<M> {
         self.current.insert(current).restart::<M>(now, out);
     }
 
+    /// Returns the offer that is being downloaded, if it is for the state at `slot`.
     fn offer_at(&self, slot: Slot) -> Option<Offer> {
         self.current.as_ref().map(|current| current.offer).filter(|offer| offer.state.slot == slot)
     }
 
-    /// Handles `Input::Wanted`.
+    /// Handles `Input::Wanted`: requests the ranges that the node still lacks.
     pub fn wanted(&mut self, now: Instant, slot: Slot, ranges: Body, out: &mut Outbox) {
         match self.offer_at(slot) {
             Some(offer) => self.request_ranges(now, offer, ranges, out),
@@ -277,7 +287,7 @@ impl<M: TransferMessages> Download<M> {
         }
     }
 
-    /// Handles `Input::Poisoned`.
+    /// Handles `Input::Poisoned`: reports the source whose data failed verification, and switches to another.
     pub fn poisoned(&mut self, now: Instant, slot: Slot, offers: &[Offer], out: &mut Outbox) {
         if let Some(offer) = self.offer_at(slot) {
             out.fault(offer.source, FaultKind::PoisonedState { slot });
@@ -285,10 +295,11 @@ impl<M: TransferMessages> Download<M> {
         }
     }
 
-    /// Handles `Input::Rewound`.
+    /// Handles `Input::Rewound`: the node has lost chunks before they reached its disk, so they are requested
+    /// again from the offset `next`.
     pub fn rewound(&mut self, now: Instant, slot: Slot, next: u64, out: &mut Outbox) {
         if let Some(current) = self.current.as_mut().filter(|current| current.offer.state.slot == slot) {
-            (current.next, current.moved_at) = (next, now);
+            (current.next, current.last_data_at) = (next, now);
             // The source has lost nothing, so the window may grow again.
             current.open.clear();
             current.window = Window::default();
@@ -316,7 +327,7 @@ impl<M: TransferMessages> Download<M> {
             }
             return;
         }
-        (current.whole, current.moved_at) = (Some((total, stamp)), now);
+        (current.whole, current.last_data_at) = (Some((total, stamp)), now);
         current.advance::<M>(now, body.len() as u64, total, out);
         let certified = Certified { digest: current.offer.state.digest, ranges: current.ranges.clone() };
         out.install_certified(slot, stamp, offset, total, body, certified);
@@ -328,6 +339,7 @@ impl<M: TransferMessages> Download<M> {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Uploads {
     reading: SortedMap<JobId, (NodeId, ChunkRequest)>,
+    /// The requests that wait while a chunk is being read for the same replica.
     pub backlog: Backlog<ChunkRequest>,
 }
 

@@ -19,6 +19,7 @@ const LATENCY_MAX: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
     size: usize,
+    /// The most that `size` may grow to.
     ceiling: usize,
 }
 
@@ -32,12 +33,14 @@ impl Window {
     pub fn size(self) -> usize {
         self.size
     }
+    /// Grows the window by one if the answer's latency shows that more requests would help, and otherwise
+    /// shrinks it by one.
     pub fn answered(&mut self, latency: Duration) {
         let grows = (LATENCY_PER_REQUEST * self.size as u32..LATENCY_MAX).contains(&latency);
         self.size = (if grows { self.size + 1 } else { self.size - 1 }).clamp(1, self.ceiling);
     }
-    /// Shrinks the window to one after a loss. The ceiling is halved too, because older releases have no
-    /// backlog and drop every request that arrives during a read.
+    /// Shrinks the window to one after a loss. The ceiling is halved too, so that a source that keeps
+    /// dropping pipelined requests gets fewer of them.
     pub fn lost(&mut self) {
         *self = Window { size: 1, ceiling: (self.ceiling / 2).max(1) };
     }

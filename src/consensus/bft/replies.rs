@@ -1,9 +1,11 @@
-//! Voting on replies: a reply counts once enough replicas have sent the same one.
+//! Voting on replies: a reply counts once enough replicas have sent the same one. A *fast read* is a read
+//! that replicas answer from their current state, without ordering it in the log.
 //!
-//! A reply names the epoch of the state that produced it, and counts only in that epoch. Quorums of different epochs need not intersect, so
-//! a fast read in one could otherwise miss a write acknowledged in the other. A replica that has applied the last slot of epoch `e` sends
-//! no more replies for `e`, and a quorum does so before `e + 1` begins. So any quorum of replies for `e` includes a correct one that was
-//! sent before anything in `e + 1` was acknowledged.
+//! A reply names the epoch of the state that produced it, and counts only in that epoch. Quorums of different
+//! epochs need not intersect, so a fast read in one could otherwise miss a write acknowledged in the other. A
+//! replica that has applied the last slot of epoch `e` sends no more replies for `e`, and a quorum does so
+//! before `e + 1` begins. So any quorum of replies for `e` includes a correct one that was sent before
+//! anything in `e + 1` was acknowledged.
 
 use super::Quorum;
 use quorate_core::base::canary::{self, Canary};

@@ -9,16 +9,19 @@ use quorate_core::base::Slot;
 
 /// A snapshot stays the newest for at most this many periods.
 const PERIODS_MAX: u64 = 32;
-/// The most snapshot slots whose [`lifetime_end`] lies more than a period after them, and beyond a given slot.
+/// At any slot, at most this many earlier snapshots can be *long-lived*: their [`lifetime_end`] lies more
+/// than a period after them, and has not been reached.
 pub(crate) const LONG_LIVED_MAX: usize = PERIODS_MAX.ilog2() as usize;
 /// The approximate bytes that a period adds to the log besides its values.
 const PERIOD_BYTES: u64 = 1 << 20;
+/// A snapshot is normally taken once the log since the last one, times this factor, reaches the state's size.
 const WRITE_AMPLIFICATION_MAX: u64 = 4;
 
-/// Returns the slot by which a replica must replace its snapshot of `slot`, if that can be more than a period
-/// later.
+/// Returns the slot by which a replica must replace its snapshot of `slot`, or `None` if it must do so after
+/// one period.
 ///
-/// It depends on the slot alone, so that the other replicas know for how long they must attest to that state.
+/// The lifetime in periods is the largest power of two that divides `slot / period`, up to `PERIODS_MAX`. It
+/// depends on the slot alone, so that the other replicas know for how long they must attest to that state.
 pub(crate) fn lifetime_end(slot: Slot, period: u64) -> Option<Slot> {
     let periods = 1 << ((slot.0 / period) | PERIODS_MAX).trailing_zeros();
     (slot.0.is_multiple_of(period) && 1 < periods).then(|| Slot(slot.0 + periods * period))
@@ -38,7 +41,8 @@ impl Spacing {
     pub fn skips(&mut self, newest: Slot, slot: Slot, period: u64, bytes: u64) -> bool {
         let periods = slot.0.saturating_sub(newest.0) / period;
         let bytes = std::mem::take(&mut self.skipped_bytes) + bytes;
-        // A snapshot that is taken a power of two periods later may remain the newest for as long again.
+        // Prefer a snapshot at a distance that is a power of two, because its slot then allows a lifetime of
+        // that length again. At other distances, take one only if the log has reached the state's size.
         let factor = if periods.is_power_of_two() { WRITE_AMPLIFICATION_MAX } else { 1 };
         let skips = lifetime_end(newest, period).is_some_and(|end| slot < end)
             && (bytes + periods.max(1) * PERIOD_BYTES) * factor < self.state_bytes;

@@ -3,6 +3,8 @@
 //! Suppose that fetching a state takes longer than the interval between snapshots. Without that log, the
 //! state is too old when it arrives, and the peer fetches one state after another for as long as the load
 //! lasts.
+//!
+//! A *value* is the body of a log entry, and a *stable* snapshot is one that a quorum has certified.
 
 use quorate_core::base::{Slot, Term};
 
@@ -30,8 +32,9 @@ impl Trail {
         self.snapshots.push((slot, term, std::mem::take(&mut self.pending_bytes)));
     }
 
-    /// Removes the snapshots that are not needed or exceed the limits, and returns the newest one removed. A
-    /// peer needs the log above `needed`.
+    /// Removes the snapshots that are not needed or exceed the limits, and returns the newest one removed, up
+    /// to which the log may be compacted. A peer needs the log above `needed`. `count_max` is the number of
+    /// snapshots that the log may span while its values fit `BYTES_MAX`.
     pub fn release(
         &mut self,
         needed: Option<Slot>,

@@ -1,15 +1,20 @@
-//! Certified state transfer, as a core sees it.
+//! Certified state transfer, as a protocol core sees it: a lagging replica accepts a state from any peer if
+//! it matches a digest that a quorum has signed.
 //!
-//! 1. The core requests the state's digest at the same slots on every replica (`Outbox::digest`), and a snapshot at some of them.
+//! 1. The core requests the state's digest at the same slots on every replica (`Outbox::digest`), and a
+//!    snapshot at some of them.
 //! 2. It collects a quorum's signatures on one digest, in its own messages.
-//! 3. A lagging replica fetches that state from any peer and passes on each chunk with the digest (`Outbox::install_certified`).
-//! 4. The node checks the chunks against the digest and answers `Input::Wanted`, `Input::Poisoned` or `Input::Installed`.
+//! 3. A lagging replica fetches that state from any peer and passes on each chunk with the digest
+//!    (`Outbox::install_certified`).
+//! 4. The node checks the chunks against the digest. It answers `Input::Wanted` if parts are missing,
+//!    `Input::Poisoned` if the data is false, or `Input::Installed`.
 
 pub use quorate_core::wire::hop::Certified;
 
 /// Slots between snapshots.
 pub(crate) const SNAPSHOT_EVERY: u64 = 8192;
-/// The fewest bytes of batches that cause a snapshot before that many slots.
+/// A snapshot is taken before `SNAPSHOT_EVERY` slots have passed only if their batches have at least this
+/// many bytes.
 pub(crate) const SNAPSHOT_BYTES_MIN: u64 = 256 << 20;
 
 /// The bytes of batches that cause a snapshot. Without a memory limit the state may be of any size, so only slots count.

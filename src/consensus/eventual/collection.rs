@@ -36,6 +36,7 @@ impl Eventual {
         (store.is_collecting || stable != self.collection.collected.0).then_some(stable)
     }
 
+    /// Logs a `Collect` entry, if there are tombstones to delete and the previous one has been applied.
     pub(super) fn collect(&mut self, out: &mut Outbox) {
         if self.log.is_applied(self.collection.collected.1)
             && let Some(stable) = self.collectable()
@@ -45,9 +46,9 @@ impl Eventual {
         }
     }
 
-    /// Returns the time that this replica has passed. A group's only replica has no peer to confirm it, and
-    /// relies on the clocks of the other nodes.
-    fn passed(&self) -> Stamp {
+    /// Returns the time that this replica has certainly reached. A group's only replica has no peer to
+    /// confirm its clock, and relies on the clocks of the other nodes.
+    fn reached_time(&self) -> Stamp {
         match self.hosts.replicas.len() {
             1 => self.time_bounds.map_or(Stamp::ZERO, |bounds| bounds.earliest.min(self.log.timestamp())),
             _ => self.log.timestamp(),
@@ -59,18 +60,21 @@ impl Eventual {
     pub(super) fn awaited_deadline(&self) -> Option<Stamp> {
         let (deadline, _) = self.report?.first_expired?;
         let may_write = self.has_space && self.current_service() == Service::Local;
-        (may_write && deadline <= self.passed() && self.peers.are_all_linked()).then_some(deadline)
+        (may_write && deadline <= self.reached_time() && self.peers.are_all_linked()).then_some(deadline)
     }
 
-    /// Whether the last deletion of expired keys has stopped at its limit.
+    /// Whether the store's last deletion of expired keys stopped at its work limit, so that another one is
+    /// needed.
     pub(super) fn is_reclaiming(&self) -> bool {
         self.awaited_deadline().is_some_and(|deadline| deadline <= self.collection.reclaimed.0)
     }
 
+    /// Logs a `Reclaim` entry, if the earliest hidden key can be deleted and the previous such entry has been
+    /// applied.
     pub(super) fn reclaim(&mut self, out: &mut Outbox) {
         let first = self.awaited_deadline().and(self.report).and_then(|report| report.first_expired);
         let Some(((deadline, dot), store)) = first.zip(self.store.as_ref()) else { return };
-        let (horizon, stable) = (self.peers.horizon(self.passed()), self.peers.stable(&store.vector));
+        let (horizon, stable) = (self.peers.horizon(self.reached_time()), self.peers.stable(&store.vector));
         if deadline <= horizon && stable.contains(dot) && self.log.is_applied(self.collection.reclaimed.1) {
             let slot = self.log.append_packet(Control::Reclaim { horizon, stable }.packet(), out);
             self.collection.reclaimed = (horizon, slot);

@@ -1,6 +1,7 @@
-//! [`Delivery`]: causal delivery. It holds the updates of peers until everything that they depend on is in the log.
+//! [`Delivery`]: causal delivery in an eventually consistent group. It holds the updates of peers until everything that they depend on is in the log.
 //!
-//! An update is never retransmitted. One that is lost, or dropped here, leaves a gap that a repair fills.
+//! An update is never retransmitted. One that is lost, or dropped here, leaves a gap. A *repair*, in which
+//! this replica fetches the missing writes from a peer, fills that gap.
 
 use quorate_core::base::{NodeId, SortedMap};
 use quorate_core::limits::MIB;
@@ -53,6 +54,7 @@ impl Delivery {
         self.vector.merge(vector);
     }
 
+    /// Queues a peer's update until `next` can deliver it.
     pub fn hold(&mut self, Update { context, last, .. }: Update<'_>, packet: Packet) {
         let queue = self.queues.entry(last.node).or_default();
         queue.bytes += cost(&packet);

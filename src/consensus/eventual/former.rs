@@ -33,11 +33,13 @@ pub(super) struct Departure {
     recipients: NodeSet,
     /// The last slot that can change the store's vector.
     end: Option<Slot>,
+    /// Whether a host has confirmed that it has merged the offer.
     is_taken: bool,
 }
 
 /// A former replica's offer, which a repair is fetching.
 pub(super) struct Late {
+    /// The former replica's final version vector.
     pub offered: VersionVector,
     /// The part of the offer that the store's vector is to include.
     pub accepted: VersionVector,
@@ -48,6 +50,8 @@ pub(super) struct Late {
 pub(super) type Relayed = SortedMap<NodeId, Packet>;
 
 impl Eventual {
+    /// Makes this a former replica: it stops accepting writes and updates, and will offer its writes to
+    /// `recipients`.
     pub(super) fn depart(&mut self, recipients: NodeSet) {
         self.departure.get_or_insert(Departure { recipients, end: None, is_taken: false }).recipients =
             recipients;
@@ -63,6 +67,7 @@ impl Eventual {
         }
     }
 
+    /// Returns the vector to offer, once the store has applied the replica's last write.
     fn final_vector(&self) -> Option<&VersionVector> {
         let end = self.departure.as_ref()?.end?;
         self.store.as_ref().filter(|_| self.log.is_applied(end)).map(|store| &store.vector)
@@ -94,6 +99,7 @@ impl Eventual {
         }
     }
 
+    /// Returns the next packet to relay to `to`: a waiting one, or else the offer.
     pub(super) fn next_relayed(&mut self, to: NodeId) -> Option<Packet> {
         self.relayed.remove(&to).or_else(|| self.offer())
     }
@@ -112,6 +118,8 @@ impl Eventual {
         }
     }
 
+    /// Handles a former replica's offer. Confirms it if the store has all its acceptable writes, and
+    /// otherwise begins a repair that fetches them.
     pub(super) fn receive_offer(
         &mut self,
         now: Instant,
@@ -137,8 +145,9 @@ impl Eventual {
         }
     }
 
-    /// Returns the last of the offered writes up to `last` that this replica is to have after the handover.
-    /// Returns `None` while the replica that made them may still deliver more.
+    /// Decides how many of one replica's offered writes, which end at `last`, this replica accepts. `own` is
+    /// the store's vector. Returns the last accepted write, or `None` to wait, because the host that made the
+    /// writes may still deliver more of them.
     fn acceptable(&self, last: Dot, own: &VersionVector) -> Option<Dot> {
         let is_offered = self.peers.iter().any(|peer| peer.id == last.node && last.counter <= peer.offered);
         if is_offered || !self.hosts.positions().contains(last.node) || own.contains(last) {

@@ -1,7 +1,8 @@
 //! [`Log`]: the local log of one eventually consistent replica. It commits each entry once it is durable, and after a restart replays the entries above the snapshot.
 //!
-//! A replay makes the store produce the same packets again. The core drops them until the store reports its
-//! `Start` entry.
+//! The log holds clients' batches, and *packets*: the updates and repair messages that the store must merge
+//! or answer. The store answers with packets of its own, and a replay makes it produce those again. The core
+//! drops them until the store has reported on the `Start` packet, which the core logs after each restart.
 
 use crate::merging::TimeBounds;
 use crate::{Fetch, Fetched, Outbox, RecoveryError};
@@ -53,7 +54,7 @@ pub(super) struct Log {
     me: NodeId,
     memory_mib_max: u32,
     compacted: Slot,
-    /// The last slot of earlier incarnations.
+    /// The last slot that was in the log at startup.
     recovered: Slot,
     last: Slot,
     /// The timestamp of the next entry.
@@ -62,17 +63,19 @@ pub(super) struct Log {
     rewound: Slot,
     commit: Slot,
     applied: Slot,
+    /// The newest ticket (sequence number of a log write) that is durable.
     durable: Ticket,
     /// The entries above `recovered` that are not committed.
     uncommitted: VecDeque<(Ticket, Entry)>,
     /// The slot, size and timestamp of the entries above `recovered` that are not applied, and the sum of the sizes.
     unapplied: VecDeque<(Slot, usize, Stamp)>,
     unapplied_bytes: usize,
-    /// The first slot of the last read, which is also its job's id.
+    /// The first slot of the last disk read of the replay, which is also that read's job id.
     fetch_from: Slot,
     fetch: FetchState,
 }
 
+/// The state of the replay's disk read. A failed read is repeated after the next `retry_fetch`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FetchState {
     Idle,
@@ -252,6 +255,7 @@ impl Log {
         }
     }
 
+    /// Commits the entries that have become durable. During the replay, starts the next disk read instead.
     pub fn settle(&mut self, out: &mut Outbox) {
         if self.is_replaying() {
             // The entries of one disk read are applied while the next read is under way.

@@ -1,6 +1,9 @@
 //! How replicas join and leave an eventually consistent group. The catalog decides which nodes hold a replica
 //! (the *hosts*), and each replica follows it at its own pace.
 //!
+//! A *repair* fetches the writes that a replica lacks from one peer, the *source*. A *status* is the message
+//! in which a replica reports its version vector (its *vector*) to a peer.
+//!
 //! - A joining replica copies a whole state by a repair before it merges any update. An update alone could
 //!   bring a value whose tombstone the others have collected.
 //! - It continues the write counter of its position (node id). If that position had an earlier holder, any
@@ -48,6 +51,7 @@ pub(super) struct Transition {
     joined: Stage,
     /// The slot of the last `Control::Admit`.
     admission: Slot,
+    /// Whether this replica has stopped accepting writes, or is about to.
     is_closing: bool,
     /// Once the replica has closed, the slot after which no client's batch follows.
     closed: Option<Slot>,
@@ -79,6 +83,8 @@ impl Eventual {
     fn is_leaving(&self) -> bool {
         !self.hosts.goal.contains(self.me)
     }
+    /// Whether this replica may write. An initial member always may, unless it is rebuilding. Any other
+    /// replica may once its store has applied an `Admit` entry.
     pub(super) fn is_admitted(&self) -> bool {
         self.generation == 0 && !self.is_rebuilding
             || self.report.is_some_and(|report| report.is_admitted == Some(true))
@@ -87,11 +93,12 @@ impl Eventual {
     fn has_new_position(&self) -> bool {
         !self.is_rebuilding && !self.hosts.current.or(self.hosts.retired).contains(self.me)
     }
+    /// Whether this replica has a state to merge updates into: it is an initial member, or has copied one.
     pub(super) fn has_state(&self) -> bool {
         Stage::Empty < self.transition.joined
     }
     /// Whether to accept a client's batch. A node stops sending batches when `current_service` says so, but
-    /// those of the same turn still arrive.
+    /// some may already be on their way to the core.
     pub(super) fn accepts_batches(&self) -> bool {
         self.is_admitted() && self.transition.closed.is_none()
     }
@@ -115,7 +122,7 @@ impl Eventual {
         }
     }
 
-    /// Logs the first entry of an incarnation or an epoch.
+    /// Logs the first entry after a start or in a new epoch, unless that is done already.
     pub(super) fn enter_epoch(&mut self, out: &mut Outbox) {
         if self.transition.entered.is_none() {
             self.reset_store(out);
@@ -123,6 +130,8 @@ impl Eventual {
         }
     }
 
+    /// Advances joining and leaving. A leaving replica closes once a remaining member is ready, and then
+    /// fixes the writes that it must hand over.
     pub(super) fn advance_transition(&mut self, out: &mut Outbox) {
         self.join(out);
         if self.is_leaving() {
@@ -137,6 +146,8 @@ impl Eventual {
         }
     }
 
+    /// Updates this replica's stage from what its store and peers report. Logs an `Admit` entry when that
+    /// changes whether the store may accept writes.
     fn join(&mut self, out: &mut Outbox) {
         let Some(store) = &self.store else { return };
         let own = &store.vector;
@@ -168,6 +179,7 @@ impl Eventual {
         }
     }
 
+    /// Returns what this replica still waits for before the move may end, if anything.
     pub(super) fn obstacle(&self) -> Option<Obstacle> {
         let stage = self.stage();
         let Some(store) = self.store.as_ref().filter(|_| stage != Stage::Unknown) else {

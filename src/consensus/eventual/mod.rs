@@ -45,14 +45,19 @@ const TICK: Duration = Duration::from_millis(100);
 /// One replica of an eventual group.
 pub struct Eventual {
     me: NodeId,
+    /// This node's incarnation, which identifies the current run of its process.
     boot: u64,
     /// The number of earlier holders of this replica's position. It is 0 for an initial member.
     generation: u32,
     hosts: Hosts,
+    /// This replica's progress in joining or leaving.
     transition: Transition,
+    /// Set once this replica has been removed from the group, and hands over its writes.
     departure: Option<Departure>,
+    /// The handover packets for nodes to which there is no peer connection.
     relayed: Relayed,
     log: Log,
+    /// Bounds on the true time, from the clocks of a majority of the nodes.
     time_bounds: Option<TimeBounds>,
     has_started: bool,
     /// Whether the replica has lost its state, and may not write yet.
@@ -64,11 +69,14 @@ pub struct Eventual {
     delivery: Delivery,
     peers: Peers,
     repair: Option<Box<Repair>>,
+    /// The most bytes of changes that a repair asks for in one answer.
     answer_bytes_max: usize,
     /// The number of the last request of a repair.
     request: u64,
     collection: Collection,
+    /// Whether the disk has space for more log entries.
     has_space: bool,
+    /// When the background work runs next. `None` while there is none.
     tick: Option<Instant>,
 }
 
@@ -81,7 +89,8 @@ impl Protocol for Eventual {
             Input::Propose { batch, .. } if self.log.is_full() => {
                 out.refuse(Refused::Batch(batch), RefusalKind::Overloaded);
             }
-            // Votes and timestamps have no commands, and every replica needs them.
+            // A replica that accepts no writes still accepts empty batches, which carry votes (such as for a
+            // feature level) and timestamps.
             Input::Propose { batch, .. } if !batch.body.is_empty() && !self.accepts_batches() => {
                 out.refuse(Refused::Batch(batch), RefusalKind::Draining);
             }
@@ -150,10 +159,13 @@ impl Eventual {
         self.enter_epoch(out);
     }
 
+    /// Logs a `Start` packet, which makes the store discard an unfinished repair and report its state.
     fn reset_store(&mut self, out: &mut Outbox) {
         self.log.append_packet(Message::Start { me: self.me, boot: self.boot }.packet(), out);
     }
 
+    /// Handles a packet from this replica's store: records its reports, and sends its updates and repair
+    /// answers to peers.
     fn receive_from_store(&mut self, packet: Packet, out: &mut Outbox) {
         if let Some(Control::Report(report)) = Control::decode(packet.0.bytes()) {
             self.is_rebuilding &= report.is_admitted != Some(true);
@@ -236,6 +248,9 @@ impl Eventual {
         }
     }
 
+    /// Runs the background work: sends statuses, begins or retries a repair, and deletes tombstones and
+    /// expired keys. A removed replica only repeats its offer, and a rebuilding one first waits until its
+    /// peers have forgotten its lost state.
     fn on_tick(&mut self, now: Instant, out: &mut Outbox) {
         self.log.retry_fetch();
         if self.departure.is_some() {
@@ -263,6 +278,7 @@ impl Eventual {
         self.reclaim(out);
     }
 
+    /// Returns what each peer has yet to confirm before this replica can stop sending statuses.
     fn awaited(&self, store: &Report) -> Awaited {
         Awaited { total: store.vector.total(), stage: self.stage(), deadline: self.awaited_deadline() }
     }

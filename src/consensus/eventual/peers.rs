@@ -1,4 +1,4 @@
-//! [`Peers`]: what an eventually consistent replica knows of the other replicas' version vectors.
+//! [`Peers`]: what an eventually consistent replica knows of the other replicas' version vectors. A vector's *total* is the number of writes that it includes. A peer's *stage* says how far it is in joining or leaving, and its *generation* counts the earlier holders of its position.
 //!
 //! A replica sends its vector to a peer in a *status* at each tick until the peer has acknowledged it, so an
 //! idle group sends nothing. A *host* is a node that holds a replica, and the *epoch* counts the changes of
@@ -43,8 +43,9 @@ pub(super) struct Peer {
     pub vector: VersionVector,
     /// `vector` includes all of the peer's writes before this time.
     time: Stamp,
-    /// The peer's stage, and its first reported vector, in this replica's epoch.
+    /// The peer's stage in this replica's epoch.
     pub stage: Stage,
+    /// The first vector that the peer reported in this replica's epoch.
     first: Option<VersionVector>,
     /// The newest of the peer's vectors of which this replica has all the peer's own writes, and that
     /// vector's time. The peer's later writes depend on everything in it.
@@ -53,6 +54,7 @@ pub(super) struct Peer {
     /// The total of this replica's vector and its stage, as far as the peer knows them.
     acknowledged: u64,
     acknowledged_stage: Stage,
+    /// Whether the peer has asked for a status that has not been sent yet.
     wants_reply: bool,
     /// The number of statuses sent to the peer since it last sent one, and the earliest time for the next.
     unanswered: u32,
@@ -80,6 +82,7 @@ pub(super) struct Awaited {
 }
 
 impl Peer {
+    /// Whether the peer has yet to confirm something of `awaited`, so that it must be asked for a status.
     fn owes_status(&self, awaited: Awaited) -> bool {
         self.acknowledged < awaited.total
             || self.acknowledged_stage < awaited.stage
@@ -162,9 +165,12 @@ impl Peers {
         };
         true
     }
+    /// Returns where this replica's log ended when it forgot the peer's state for the incarnation `boot`.
     pub fn forgotten_at(&self, id: NodeId, boot: u64) -> Option<Slot> {
         self.iter().find(|peer| (peer.id, peer.forgotten.0) == (id, boot)).map(|peer| peer.forgotten.1)
     }
+    /// Records that a peer has forgotten this replica's lost state. `vector` is the peer's vector at that
+    /// moment.
     pub fn confirm_reset(&mut self, id: NodeId, vector: VersionVector) {
         if let Some(peer) = self.get(id).filter(|peer| peer.at_reset.is_none()) {
             // The peer may have acknowledged a status that it has forgotten since.
@@ -181,6 +187,7 @@ impl Peers {
         }
     }
 
+    /// Records a peer's status. `clock` is this replica's time, at which the peer's reported time is capped.
     pub fn receive_status(&mut self, from: NodeId, status: Status, clock: Stamp) {
         self.lost(from);
         let epoch = self.epoch;
@@ -285,6 +292,7 @@ impl Peers {
         }
     }
 
+    /// Whether a connected peer needs a status, or has writes that this replica lacks.
     pub fn have_work(&self, awaited: Awaited, delivered: &VersionVector) -> bool {
         self.linked()
             .any(|peer| peer.wants_reply || peer.owes_status(awaited) || !delivered.covers(&peer.vector))

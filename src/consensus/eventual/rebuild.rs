@@ -17,6 +17,7 @@ impl Eventual {
         self.is_rebuilding && self.peers.iter().any(|peer| peer.at_reset.is_none())
     }
 
+    /// Whether a connected peer has yet to confirm that it has forgotten this replica's lost state.
     pub(super) fn awaits_resets(&self) -> bool {
         self.is_rebuilding && self.peers.linked().any(|peer| peer.at_reset.is_none())
     }

@@ -65,7 +65,8 @@ impl Registered for Eventual {
             delivery: Delivery::default(),
             peers,
             repair: None,
-            // A repair has only one answer in flight, whereas a snapshot transfer has several chunks.
+            // An answer is as large as four snapshot chunks, because a repair usually has only one answer in
+            // flight, whereas a snapshot transfer has several chunks.
             answer_bytes_max: 4 * settings.snapshot_chunk_bytes,
             request: seed(),
             collection: Collection::default(),

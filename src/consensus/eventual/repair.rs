@@ -36,13 +36,17 @@ pub(super) struct Repair {
     covered: VersionVector,
     /// The scope of the current round, once the descent has ended.
     scope: Option<Scope>,
+    /// Whether the store has staged changes of this repair, which it must discard if the repair is abandoned.
     has_staged: bool,
     /// The number of answers that the current request allows.
     window: u64,
-    /// The first bytes of the current request's cursor, which are the hash of a key.
+    /// The first bytes of the current request's cursor, which are the hash of a key. If they are the same in
+    /// two requests, the repair is stuck at that key.
     position: Option<[u8; 8]>,
 }
 
+/// What a repair does next. In `AwaitSource`, `request` was sent `attempts` times, and is repeated at
+/// `until`. In `Merge`, the last answer is logged, and the repair ends when the store has applied it.
 enum Step {
     /// Ask for the children of these nodes.
     Descend(Nodes),
@@ -66,6 +70,8 @@ enum Step {
 }
 
 impl Eventual {
+    /// Begins a repair from `source`. `late` is set if the source is a removed replica that hands over its
+    /// writes.
     pub(super) fn begin_repair(&mut self, source: NodeId, late: Option<Late>) {
         // Writes that were offered but not accepted count as known, so that the source does not send them.
         let refused = |late: &Late| late.offered.iter().filter(|dot| !late.accepted.contains(*dot)).collect();
@@ -83,6 +89,7 @@ impl Eventual {
         }));
     }
 
+    /// Whether a repair is fetching the writes that the removed replica `node` hands over.
     pub(super) fn is_taking_over_from(&self, node: NodeId) -> bool {
         self.repair.as_ref().is_some_and(|repair| repair.source == node && repair.late.is_some())
     }
@@ -154,6 +161,8 @@ impl Eventual {
         }
     }
 
+    /// Logs the source's answer to the open request, for the store to compare or stage, and chooses the next
+    /// step.
     pub(super) fn receive_answer(
         &mut self,
         now: Instant,
@@ -206,6 +215,8 @@ impl Eventual {
         repair.logged = self.log.append_packet(logged, out);
     }
 
+    /// Handles the store's list of differing tree nodes: descends into them, or fetches their changes if they
+    /// are leaves.
     pub(super) fn receive_differences(&mut self, id: RequestId, nodes: Nodes, are_leaves: bool) {
         let Some(repair) = self.repair.as_mut().filter(|_| id.number == self.request) else { return };
         if are_leaves || nodes.numbers.is_empty() {

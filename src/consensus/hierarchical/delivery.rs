@@ -1,4 +1,4 @@
-//! [`Delivery`]: hands the commits of the overlay (the PBFT group among the regions) from the region's Raft log to the store, in the same way on every node. It also requests the digest of every checkpoint and the snapshots, so all nodes of all regions have the same ones.
+//! [`Delivery`]: hands the commits of the overlay (the PBFT group among the regions) from the region's Raft log to the store, in the same way on every node. It also requests the digest of every checkpoint and the snapshots, so all nodes of all regions have the same ones. A *position* is an index of the regional log, and a *slot* is an index of the overlay's log.
 
 use super::journal::{Commit, Located};
 use super::{Hierarchical, Job};
@@ -82,6 +82,8 @@ impl Delivery {
 }
 
 impl Hierarchical {
+    /// Gives the store the next commits from the journal. It stops when too many are unapplied, or when a
+    /// body must first be read from disk.
     pub(super) fn deliver(&mut self, now: Instant, out: &mut Outbox) {
         if std::mem::take(&mut self.delivery.owes_digest) {
             self.request_digest(false, out);
@@ -115,6 +117,7 @@ impl Hierarchical {
         }
     }
 
+    /// Requests a digest if the last delivered slot is a checkpoint, and with `snapshot` also a snapshot.
     fn request_digest(&self, snapshot: bool, out: &mut Outbox) {
         let slot = self.delivery.delivered;
         if slot.0.is_multiple_of(self.options.overlay.checkpoint_every) {

@@ -3,7 +3,8 @@
 //!
 //! Each is a *header* entry, preceded by one *chunk* entry for every `BATCH_BYTES_MAX` of its body. So a
 //! batch's body is one entry and is never copied, and a record that a change of leader cuts short has no
-//! header and does not count. The `lane` field of an entry's origin tells the two kinds apart.
+//! header and does not count. `Entry::origin.lane`, which otherwise names a request stream, tells the two
+//! kinds apart. `place` is the overlay slot under which the record is stored.
 //!
 //! ```text
 //! header   record kind u8 · chunks u8 · snapshot u8 · place u64 · the record's metadata, as the log stores it

@@ -1,9 +1,10 @@
 //! Starts a new *era* of a hierarchical group. New signing keys come into force in a new core, which
 //! continues from the state at the old core's last slot, the *stop slot*.
 //!
-//! Any node may enter the era without that state, so every regional log begins empty. The first leader that
-//! has the state writes it there as the stable checkpoint of the overlay (the PBFT group among the regions).
-//! The overlay's views name the era's epoch, so no view-change of an earlier era counts.
+//! Each region's Raft leader is its *representative*, and runs the region's replica of the overlay. Any node
+//! may enter the era without that state, so every regional log begins empty. The first leader that has the
+//! state writes it there as the stable checkpoint of the overlay (the PBFT group among the regions). The
+//! overlay's views name the era's epoch, so no view-change of an earlier era counts.
 //!
 //! Each risk is followed by its defence:
 //!
@@ -33,6 +34,7 @@ use quorate_core::wire::members::Members;
 use quorate_core::wire::pbft::{Message, Note, Vote};
 use std::time::Duration;
 
+/// How often a regional leader without a state asks the other nodes to take over.
 const YIELD_EVERY: Duration = Duration::from_secs(5);
 
 /// The era of a core.

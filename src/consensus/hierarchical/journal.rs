@@ -32,12 +32,14 @@ struct Value {
     located: Located,
     /// The value's digest, if it is a read marker: an entry that only orders reads.
     marker: Option<Digest>,
+    /// Whether the value is a read marker, and was decided for its slot.
     is_decided_marker: bool,
 }
 
 /// A commit that waits for the store.
 pub(super) struct Commit {
     pub located: Located,
+    /// Whether the state after this commit is to be saved as a snapshot.
     pub snapshot: bool,
 }
 
@@ -45,6 +47,7 @@ pub(super) struct Journal {
     /// The position of the last regional entry that the journal has processed.
     pub position: Slot,
     decoder: Decoder,
+    /// The overlay's records in the form from which a new leader recovers the overlay core.
     pub replay: pbft::Replay,
     /// The newest record of a view, and its position.
     view: Option<(Slot, Note)>,
@@ -111,6 +114,7 @@ impl Journal {
         }
     }
 
+    /// Updates the journal's maps for a PBFT record at the regional `position`.
     fn index(&mut self, note: &Note, position: Slot) {
         match note {
             Note::View { .. } => return self.view = Some((position, note.clone())),
@@ -155,7 +159,7 @@ impl Journal {
     pub fn value(&self, slot: Slot) -> Option<&Located> {
         self.values.get(&slot).map(|value| &value.located)
     }
-    /// The node that waits for the value of a slot.
+    /// Returns the node that submitted the value of a slot, and so waits for it.
     pub fn origin_at(&self, slot: Slot) -> Option<NodeId> {
         self.value(slot).map(|value| value.entry.origin.node)
     }
@@ -195,7 +199,8 @@ impl Journal {
         let pairs = self.commits.keys().zip(delivered.0 + 1..);
         Slot(delivered.0 + pairs.take_while(|(slot, expected)| slot.0 == *expected).count() as u64)
     }
-    /// Whether the region has passed a slot that the regional log cannot deliver here.
+    /// Whether the region has executed slots above `delivered` whose next commit is not in the journal. The
+    /// node must then fetch a state.
     pub fn has_gap(&self, delivered: Slot) -> bool {
         delivered < self.executed && !self.commits.contains_key(&delivered.next())
     }
@@ -219,6 +224,7 @@ impl Journal {
         Some(self.first_needed().map_or(self.position, Slot::prev))
     }
 
+    /// Returns the first regional position that the overlay still needs.
     fn first_needed(&self) -> Option<Slot> {
         let view = self.view.as_ref().map(|(position, _)| *position);
         self.places.values().copied().chain(view).chain(self.decoder.first_pending()).min()

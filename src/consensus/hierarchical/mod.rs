@@ -7,7 +7,8 @@
 //! before that. So a change of leader is, to the other regions, the restart of one PBFT replica.
 //!
 //! There are two kinds of log indexes. The node's log holds *positions* of the regional log. The store and
-//! its snapshots have the overlay's *slots*, which are equal in all regions.
+//! its snapshots have the overlay's *slots*, which are equal in all regions. An *era* is the period in which
+//! the group runs one core with one set of signing keys.
 //!
 //! - `options`: the regions, and the options of both cores.
 //! - `entries`: how the overlay's records and commits become regional entries.
@@ -59,11 +60,13 @@ pub struct Hierarchical {
     cluster: ClusterId,
     group: GroupId,
     me: NodeId,
+    /// This node's incarnation, which identifies the current run of its process.
     boot: u64,
     era: Era,
     keys: Keyring,
     raft: Raft,
     journal: Journal,
+    /// The overlay's view-change timeout, which outlasts a change of representative.
     backoff: Backoff,
     /// Invariant: present only while `raft` leads, in the term in which it was created.
     representative: Option<Box<Representative>>,
@@ -79,12 +82,14 @@ pub struct Hierarchical {
     /// The reads from disk that are under way. Each part of this core has a bounded number.
     jobs: SortedMap<JobId, Job>,
     last_job: JobId,
-    /// The ticket of a pending log reset. Raft's messages wait until that write is durable.
+    /// The ticket (sequence number) of a pending log write that discards the regional log after a snapshot.
+    /// Raft's messages wait until that write is durable.
     reset_ticket: Option<Ticket>,
     /// The latest values from the driver, kept for a new representative.
     clock: Stamp,
     linked: Option<NodeSet>,
     log_space: LogSpace,
+    /// Whether the driver wants this node to lead (`set_eligible`).
     is_eligible: bool,
 }
 
@@ -227,6 +232,8 @@ impl Hierarchical {
         }
     }
 
+    /// Continues from a state that the store has loaded: skips the commits below it, and drops the waiting
+    /// batches that it covers.
     fn installed(&mut self, now: Instant, (slot, timestamp): (Slot, Stamp), meta: &SnapshotMeta) {
         self.transfer.finish(slot);
         self.era = Era::new(self.era.epoch, &Members::decode(meta.members.bytes()).unwrap_or_default());
@@ -239,7 +246,8 @@ impl Hierarchical {
 
     fn set_snapshot(&mut self, slot: Slot, timestamp: Stamp) {
         self.snapshot = self.snapshot.max((slot, timestamp));
-        // The overlay can adopt only a state that it has fetched itself, so it starts again from this one.
+        // The overlay core can adopt only a state that it has fetched itself. If it is behind this snapshot,
+        // it is dropped and later recovered from the snapshot.
         if self.overlay().is_some_and(|core| core.executed() < slot) || self.must_record_base() {
             self.step_down();
         }

@@ -1,5 +1,8 @@
 //! [`Representative`]: runs the *overlay* core, which is the region's replica of the PBFT group among the regions. It runs on the region's Raft leader, and uses the regional log as its disk.
 //!
+//! A *ticket* is the sequence number of one of the overlay's records, which is durable once the region has
+//! committed it. A *value* is the entry that PBFT proposes for a slot.
+//!
 //! A deposed leader may not know that it was deposed. It can commit nothing more, so all that it still sends
 //! rests on records that its successor has. To the other regions these are late messages from before a
 //! restart.
@@ -69,6 +72,8 @@ impl Backoff {
         Backoff { timeout, view: (View::ZERO, true), delivered: Slot::ZERO, replayed }
     }
 
+    /// Updates the timeout from the views in the journal and the store's progress. A new view number counts
+    /// as a failed view, and an executed slot as a success.
     pub fn follow(&mut self, now: Instant, journal: &Journal, delivered: Slot) {
         let has_executed = std::mem::replace(&mut self.delivered, delivered) < delivered;
         let (before, view) = (self.view, self.view.max(journal.view()));
@@ -104,12 +109,13 @@ pub(super) struct Representative {
     held: VecDeque<(Ticket, Send)>,
     /// The newest record of a view, committed or not.
     view: Option<Note>,
-    /// Inputs for the core's next turn.
+    /// Inputs that wait for the core's next `settle`: digests and the results of reads.
     answers: Vec<Input<Message>>,
     /// The checkpoints whose digest the core waits for.
     wanted_digests: SortedSet<Slot>,
     /// For each region, the node that last sent a message for it.
     pub peers: Vec<Option<NodeId>>,
+    /// By submitting node and request stream.
     submitted: SortedMap<(NodeId, u8), Submitted>,
 }
 
@@ -131,6 +137,8 @@ impl Representative {
     fn step(&mut self, now: Instant, input: Input<Message>) {
         self.core.step(now, input, &mut self.out);
     }
+    /// Queues an item for the regional log. Raft notifies the node `waiting` at once when the item is
+    /// committed.
     fn append(&mut self, item: Item, waiting: NodeId) {
         self.unproposed.extend(item.encode(waiting).map(|batch| (batch, None)));
     }
@@ -273,7 +281,8 @@ impl Hierarchical {
                     representative.step(now, Input::Lost { peer: member });
                 }
             }
-            // An idle region without a leader would delay its election.
+            // Wake a region that has no leader, because it would otherwise put off its election while it is
+            // idle.
             None if self.raft.leader().is_none() => self.step_region(now, Input::Wake, out),
             None => (),
         }
@@ -302,7 +311,8 @@ impl Hierarchical {
         }
     }
 
-    /// Ends the overlay's turn. Returns whether the regional log has grown.
+    /// Runs the overlay core's `settle`, and passes its output to the regional log and the node. Returns
+    /// whether the regional log has grown.
     pub(super) fn settle_overlay(&mut self, now: Instant, out: &mut Outbox) -> bool {
         let Some(mut representative) = self.representative.take() else { return false };
         let it = &mut *representative;
@@ -392,7 +402,8 @@ impl Hierarchical {
         Input::Fetched { job: read.job, found }
     }
 
-    /// Holds every message until the region has committed all records before it, whether or not the core has asked for that.
+    /// Sends the messages whose records the region has committed. Every message is held until the region has
+    /// committed all records before it, whether or not the core has asked for that.
     fn release(&self, it: &mut Representative, out: &mut Outbox) {
         let ticket =
             if canary::on(Canary::RegionSendsBeforeCommit) { Ticket::ZERO } else { it.out.last_ticket() };
@@ -415,7 +426,8 @@ impl Hierarchical {
         it.held.truncate(HELD_MAX);
     }
 
-    /// Appends to the regional log until Raft refuses, as it does while it hands leadership over.
+    /// Appends the queued entries to the regional log until Raft refuses, as it does while it hands
+    /// leadership over. Returns whether the log has grown.
     fn propose_entries(&mut self, now: Instant, it: &mut Representative, out: &mut Outbox) -> bool {
         let before = self.raft.last();
         while let Some((batch, ticket)) = it.unproposed.pop_front() {

@@ -1,6 +1,10 @@
 //! Drives the Raft core of this node's region in a hierarchical group. The core writes directly to the node's
-//! outbox, so that its log tickets are the node's. This file then removes and handles the output that is not
-//! meant for the node.
+//! outbox, so that its tickets (the sequence numbers of its log writes) are the node's. This file then
+//! removes and handles the output that is not meant for the node.
+//!
+//! The region's Raft log stores the log of the *overlay*, the PBFT group among the regions. Its committed
+//! entries go to the *journal*, which decodes them. The region's leader, its *representative*, runs the
+//! overlay core.
 
 use super::journal::Journal;
 use super::{Hierarchical, Job};
@@ -11,6 +15,7 @@ use quorate_core::base::{Body, Instant, Slot};
 use quorate_core::wire::{EntryKind, raft};
 use std::collections::VecDeque;
 
+/// The answers to the Raft core's requests that this file produces itself, and feeds back to the core.
 type Inputs = VecDeque<Input<raft::Message>>;
 
 /// The content of every regional snapshot. It has one byte, because Raft cannot resend a lost chunk that is
@@ -101,6 +106,9 @@ impl Hierarchical {
         self.sort_output(now, before, answers, out);
     }
 
+    /// Handles what Raft has added to `out` since `before`. Commits go to the journal, and messages only to
+    /// this region. Snapshots have no content, so their reads and installations are answered at once in
+    /// `answers`.
     fn sort_output(&mut self, now: Instant, before: Lengths, answers: &mut Inputs, out: &mut Outbox) {
         if self
             .representative
@@ -138,7 +146,8 @@ impl Hierarchical {
         }
     }
 
-    /// Confines Raft's broadcasts to the region.
+    /// Confines Raft's broadcasts in `out.sends[from..]` to the region. While a log reset is pending, the
+    /// messages also wait until it is durable.
     fn address_sends(&self, from: usize, out: &mut Outbox) {
         if self.reset_ticket.is_none() && out.sends[from..].iter().all(|send| send.to != Target::Others) {
             return;

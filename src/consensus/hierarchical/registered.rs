@@ -93,8 +93,8 @@ impl Registered for Hierarchical {
             transfer: Default::default(),
             snapshot: (snapshot.slot, snapshot.stamp),
             jobs: Default::default(),
-            // Job ids differ between eras, because a disk read of the previous era's core may still be
-            // answered.
+            // Job ids differ between eras (the periods of one set of signing keys), because a disk read of
+            // the previous era's core may still be answered.
             last_job: JobId(membership.epoch << 32),
             reset_ticket: None,
             clock: Stamp::ZERO,

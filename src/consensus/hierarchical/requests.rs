@@ -1,7 +1,8 @@
 //! [`Requests`]: the batches that this node has accepted for a hierarchical group, until they are ordered. The node sends them to its region's leader, and repeats them after a change of leader or view and after a timeout.
 //!
-//! A read is an empty *marker* batch that is ordered like a write. A read index from the region alone would
-//! be stale while the region is cut off.
+//! A batch's *origin* is the node that submitted it, with a request stream and an incarnation (a run of its
+//! process). A read is an empty *marker* batch that is ordered like a write. A read index from the region
+//! alone would be stale while the region is cut off.
 
 use super::Hierarchical;
 use crate::bft::{report_bad_request, signed_batch};
@@ -37,11 +38,11 @@ pub(super) struct Requests {
     /// The incarnation and the sequence number of each stream's last batch that took effect, as in the
     /// store's session table.
     sessions: SortedMap<SessionKey, (u64, u64)>,
-    /// The batches that have arrived in this turn.
+    /// The batches that have arrived since the last `take_due`.
     fresh: Vec<Batch>,
-    /// The regional leader at the end of the last turn.
+    /// The regional leader at the last `take_due`.
     leader: Option<NodeId>,
-    /// Whether to send all batches again at the end of this turn.
+    /// Whether the next `take_due` returns all batches.
     pub must_resend: bool,
 }
 
@@ -95,6 +96,8 @@ impl Requests {
         Ok(())
     }
 
+    /// Removes an ordered batch and its predecessors, if the entry takes effect under the store's
+    /// deduplication rule.
     fn note_ordered(&mut self, now: Instant, entry: &Entry) {
         let Origin { node, lane, boot } = entry.origin;
         let (newest_incarnation, last) = self.sessions.get(&(node, lane)).copied().unwrap_or_default();
@@ -136,8 +139,8 @@ impl Hierarchical {
     pub(super) fn propose(&mut self, now: Instant, batch: Batch, clock: Stamp, out: &mut Outbox) {
         self.clock = self.clock.max(clock);
         if batch == Batch::default() {
-            // Every node asks for a timestamp when a key is due to expire. Only the leader of the primary
-            // region needs to act on it.
+            // A default batch only asks for an entry with a new timestamp. Every node sends one when a key is
+            // due to expire, but only the leader of the primary's region needs to act on it.
             return self.step_overlay(now, Input::Propose { batch, clock });
         }
         self.step_overlay(now, Input::Clock { clock: self.clock });

@@ -1,5 +1,8 @@
 //! [`Transfer`]: state transfer between any two nodes of a hierarchical group.
 //!
+//! The *regional log* is the Raft log of this node's region. It carries the commits of the *overlay*, the
+//! PBFT group among the regions, and the *journal* holds them in decoded form.
+//!
 //! The regional log has a gap for a node that was far behind, and for the followers of a regional leader that
 //! has fetched a state from another region. Such a node fetches a snapshot, from its own region if it can. It
 //! verifies the snapshot against the digest that its region has committed, so the source may be Byzantine.
@@ -20,14 +23,15 @@ pub(super) struct Transfer {
     pub retry_at: Option<Instant>,
     /// The size of the newest snapshot that was written or installed since the node started.
     pub state_bytes: u64,
-    /// The slot of the state that was requested last, and the value of the regional log's `grown` at that
-    /// time.
+    /// The slot of the state that was requested last, and how many bytes the regional log had grown by at
+    /// that time.
     requested: Option<(Slot, u64)>,
 }
 
 impl Transfer {
     /// Returns the slot above which the journal must be kept, so that the node can continue from the state
-    /// that it fetches (`bft::trail`).
+    /// that it fetches (`bft::trail`). `grown` counts the bytes appended to the regional log. Returns `None`
+    /// once the log has grown too much for the node to catch up.
     pub fn needs_above(&mut self, grown: u64) -> Option<Slot> {
         if let Some(Vote { slot, .. }) = self.download.target()
             && self.requested.is_none_or(|(last, _)| last != slot)
@@ -104,6 +108,8 @@ impl Hierarchical {
         }
     }
 
+    /// Starts, retries or cancels this node's download. It runs while the journal has a gap, unless the
+    /// overlay core is fetching a state itself.
     pub(super) fn settle_transfer(&mut self, now: Instant, out: &mut Outbox) {
         let (delivered, yields) = (self.delivery.delivered, self.is_overlay_transferring());
         let Transfer { download, retry_at, .. } = &mut self.transfer;

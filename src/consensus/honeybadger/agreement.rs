@@ -1,7 +1,13 @@
 //! Binary agreement (Mostéfaoui, Moumen and Raynal 2014), with the CONF step that a threshold coin needs.
 //!
-//! Safety holds for any coin, so only every third round pays for a real one; the two before it use `true` and `false`. Unanimous inputs are
-//! therefore decided without cryptography. A member takes part until `2f + 1` have decided, because a slower one may still need its votes.
+//! In each round a member broadcasts its estimate (BVAL in the paper, here `Estimate`), and accepts the
+//! values that `2f + 1` members have sent. It broadcasts the first one (AUX, here `Accepted`). Before a real
+//! coin, it also broadcasts the set of values that it has seen in those votes (CONF, here `Confirmed`). It
+//! decides if it has seen only one value and that equals the round's common coin.
+//!
+//! Safety holds for any coin, so only every third round pays for a real one; the two before it use `true` and
+//! `false`. Unanimous inputs are therefore decided without cryptography. A member takes part until `2f + 1`
+//! have decided, because a slower one may still need its votes.
 
 use super::{Bits, Content, InvalidShare, Output, Setup, Violation, Vote};
 use quorate_core::base::canary::{self, Canary};
@@ -17,12 +23,14 @@ pub(super) struct Agreement {
     /// At most 256 rounds. They hold 85 real coins, each of which makes all estimates equal with probability 1/2.
     rounds: SortedMap<u8, Round>,
     decision: Option<bool>,
+    /// The members that have announced a decision, by value.
     decided: Senders,
 }
 
 #[derive(Default)]
 struct Round {
     estimates: Senders,
+    /// Whether this member has sent the estimate `false`, and `true`.
     sent_estimates: [bool; 2],
     /// `bin_values` in the paper: the values that `2f + 1` members have sent, in the order in which they
     /// reached that count.
@@ -32,7 +40,8 @@ struct Round {
     /// The values in the first `n - f` usable `Accepted` votes.
     values: Option<Bits>,
     confirmed_votes: SetVotes,
-    /// The values in the first `n - f` usable `Confirmed` votes, and the base of the coin.
+    /// The values in the first `n - f` usable `Confirmed` votes, and the curve point that members sign to
+    /// make the coin.
     confirmed: Option<(Bits, Base)>,
     coin: Combiner,
 }
@@ -93,6 +102,8 @@ impl Agreement {
         self.advance(setup, out);
     }
 
+    /// Handles a member's announcement of its decision. This member decides too once `f + 1` have announced
+    /// the same value.
     pub fn on_decided(&mut self, setup: &Setup, from: NodeId, value: bool, out: &mut Output) {
         if setup.quorum.weak() <= self.decided.add(from, value) {
             self.decide(value, out);
@@ -174,7 +185,8 @@ impl Agreement {
     }
 }
 
-/// The base of the coin's shares in one round of the agreement on `proposer`'s proposal.
+/// Returns the curve point that members sign to make the coin of one round of the agreement on `proposer`'s
+/// proposal.
 pub fn coin_base(epoch: Digest, proposer: NodeId, round: u8) -> Base {
     let epoch = if canary::on(Canary::CoinReused) { Digest::default() } else { epoch };
     Base::of_message(&[&epoch.0[..], &[proposer.0, round]].concat())

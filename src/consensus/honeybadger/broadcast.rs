@@ -1,7 +1,10 @@
-//! Reliable broadcast with erasure coding (figure 2 of the paper). If one correct member delivers a value, all deliver that value.
+//! Reliable broadcast with erasure coding (Miller et al., "The Honey Badger of BFT Protocols", figure 2). The
+//! proposer sends each member one *shard*, a coded fragment with a Merkle proof. Each member *echoes* its
+//! shard to all, and sends `Ready` for a Merkle root after `n - f` echoes or `f + 1` other `Ready` messages.
+//! If one correct member delivers a value, all deliver that value.
 //!
-//! The encoding is checked at delivery and not before `Ready`, so a member decodes once. An invalid encoding is invalid for all members,
-//! whichever shards they have, so they all deliver `None`.
+//! The encoding is checked at delivery and not before `Ready`, so a member decodes once. An invalid encoding
+//! is invalid for all members, whichever shards they have, so they all deliver `None`.
 
 use super::erasure::Verified;
 use super::{Content, Message, Output, Setup, Shard, Violation, erasure};
@@ -14,9 +17,11 @@ pub(super) struct Broadcast {
     proposer: NodeId,
     /// The root of the shard that this member has echoed.
     echoed: Option<Digest>,
+    /// Whether this member has sent its `Ready`.
     is_ready: bool,
     /// The first valid echo from each position. The bytes are freed at delivery.
     echoes: SortedMap<usize, Verified>,
+    /// The root in each member's first `Ready`.
     readies: SortedMap<NodeId, Digest>,
     delivered: Option<Option<Bytes>>,
 }
@@ -96,7 +101,7 @@ impl Broadcast {
     }
 }
 
-/// The position of `owner`, if the shard is valid there.
+/// Verifies that `shard` is the shard of the member `owner`, and returns it with that member's index.
 fn verify(setup: &Setup, owner: NodeId, shard: &Shard) -> Option<(usize, Verified)> {
     let bytes_max = erasure::shard_bytes(setup.quorum, setup.proposal_bytes_max + CIPHERTEXT_OVERHEAD_BYTES);
     let position = setup.position(owner).filter(|_| shard.bytes.len() <= bytes_max)?;

@@ -1,4 +1,4 @@
-//! [`CatchUp`]: a lagging replica fetches decided entries from the logs of its peers.
+//! [`CatchUp`]: a lagging HoneyBadgerBFT replica fetches decided entries from the logs of its peers.
 //!
 //! One peer, the source, sends the entries, and the others send their digests. The replica appends an entry
 //! when `f + 1` peers agree on it. Each round has another source and a time limit, so a faulty source can
@@ -29,6 +29,7 @@ pub(super) struct CatchUp {
     answers: SortedMap<NodeId, Answer>,
 }
 
+/// One request to all peers for the entries from `first` on, and the answers so far.
 struct Round {
     source: NodeId,
     first: Slot,
@@ -45,10 +46,12 @@ struct Round {
     is_refuted: bool,
 }
 
+/// An answer to a peer's `Fetch` that is in progress. The slots from `next` to `last` remain to be sent.
 struct Answer {
     job: JobId,
     next: Slot,
     last: Slot,
+    /// The bytes of bodies that were read for this answer so far.
     bytes: usize,
     wants_bodies: bool,
 }
@@ -121,8 +124,8 @@ impl CatchUp {
 }
 
 impl HoneyBadger {
-    /// Begins a round at once if this replica has missed messages. One that is only a little slower finishes
-    /// its epochs by itself, and waits for the timer.
+    /// Begins a round at once if this replica has missed messages. A replica that is only a little slower
+    /// finishes its epochs by itself, and begins a round only when its retransmission timer fires.
     pub(super) fn catch_up_if_far_behind(&mut self, now: Instant, out: &mut Outbox) {
         let is_over =
             |round: &mut Round| round.is_refuted || round.last.is_some_and(|last| last <= self.ledger.last);

@@ -69,7 +69,8 @@ pub(super) struct Position {
 /// What the core must react to.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Event {
-    /// A transferred state has replaced the store's. `settled` has the last sequence number of each origin in it.
+    /// A transferred state has replaced the store's. `settled` has the last applied sequence number of each
+    /// origin (submitter of batches) in it.
     Installed { position: Position, settled: Vec<(Origin, u64)> },
     /// The membership has changed, or the committed entries have reached a later one. The core can take part in epochs again if
     /// `position.next_epoch` belongs to the current membership.
@@ -91,7 +92,7 @@ pub(super) struct Checkpointer {
     epoch_end: Slot,
     /// The bytes of the entries since the last slot at which a snapshot was due.
     bytes: u64,
-    /// Whether a marker entry has requested a snapshot since that slot.
+    /// Whether an entry has explicitly requested a snapshot since that slot (`wire::compaction`).
     is_snapshot_due: bool,
     checkpoints: Checkpoints,
     members: Reconfiguration,
@@ -168,6 +169,8 @@ impl Checkpointer {
         }
     }
 
+    /// Requests a digest, and perhaps a snapshot, if the epoch that has just ended reaches a checkpoint.
+    /// `is_boundary` says that it also ends its membership.
     fn end_epoch(&mut self, term: Term, is_boundary: bool, out: &mut Outbox) {
         let slot = self.position.slot;
         let previous = std::mem::replace(&mut self.epoch_end, slot);
@@ -228,7 +231,7 @@ impl Checkpointer {
         }
     }
 
-    /// Ends the turn. The core then takes all events.
+    /// Runs the background work after a batch of inputs. The core then takes all events.
     pub fn settle(&mut self, now: Instant, out: &mut Outbox) {
         self.digest_restored(out);
         self.advance_reconfiguration(out);

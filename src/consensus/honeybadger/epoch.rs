@@ -1,4 +1,4 @@
-//! [`Epoch`]: one run of HoneyBadgerBFT, which agrees on a common subset of encrypted proposals (figure 1 of the paper).
+//! [`Epoch`]: one run of HoneyBadgerBFT, which agrees on a common subset of encrypted proposals (Miller et al., "The Honey Badger of BFT Protocols", figure 1). Each included proposal is then decrypted from the *shares* of `f + 1` members.
 //!
 //! No correct member releases a decryption share before the subset is fixed, so nobody can exclude a proposal
 //! for its content.
@@ -19,6 +19,7 @@ const PLAIN: &[u8] = b"\0plain";
 pub struct Epoch {
     id: Digest,
     has_proposed: bool,
+    /// This member's own proposal, from its encryption until the subset is fixed.
     own: Option<Own>,
     subset: Subset,
     /// Once the subset is fixed, its proposals that are neither decrypted nor found invalid.
@@ -167,6 +168,8 @@ impl Epoch {
         }
     }
 
+    /// Begins to decrypt the proposals of the fixed subset. This member's own proposal and unencrypted ones
+    /// are complete at once.
     fn release_shares(&mut self, setup: &Setup, values: Vec<(NodeId, Option<Bytes>)>, out: &mut Output) {
         self.undecrypted = Some(values.iter().map(|(proposer, _)| *proposer).collect());
         let mut own = self.own.take();
@@ -190,6 +193,7 @@ impl Epoch {
         }
     }
 
+    /// Starts a job that decrypts a proposal, if enough shares have arrived and some are new.
     fn combine(&mut self, setup: &Setup, proposer: NodeId, out: &mut Output) {
         let decryption = self.decryptions.entry(proposer).or_default();
         // Every correct member sends its share, and there are at least `2f + 1` of them.
@@ -201,6 +205,7 @@ impl Epoch {
         }
     }
 
+    /// Records a proposal's plaintext, or with `None` that it is invalid.
     fn finish(&mut self, proposer: NodeId, value: Option<Bytes>) {
         self.undecrypted.as_mut().expect("the subset is fixed").remove(proposer);
         self.decrypted.extend(value.map(|value| (proposer, value)));

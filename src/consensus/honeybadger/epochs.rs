@@ -1,10 +1,11 @@
 //! Runs the HoneyBadgerBFT epochs that a replica takes part in: it proposes, logs its steps, and retires
 //! epochs that nobody needs.
 //!
-//! A *step* is one message within an epoch. A step is *binding* if the replica could not reproduce it after a
-//! restart, and it is then logged before it is sent. After a restart an epoch begins again with the logged
-//! steps as its first input. The replica never sends a second, different step under the same `StepKey`, so a
-//! replica that has forgotten what it received is slow, but does not equivocate.
+//! An *epoch* is one run of the protocol, and the *window* is the range of epochs that a replica takes part
+//! in at once. A *step* is one message within an epoch. A step is *binding* if the replica could not
+//! reproduce it after a restart, and it is then logged before it is sent. After a restart an epoch begins
+//! again with the logged steps as its first input. The replica never sends a second, different step under the
+//! same `StepKey`, so a replica that has forgotten what it received is slow, but does not equivocate.
 //!
 //! The shards of the replica's own proposal follow from the logged plaintext, because the encryption's
 //! randomness is derived from the replica's secret share, the label and the plaintext.
@@ -55,6 +56,7 @@ pub(super) struct Epochs {
     is_suspended: bool,
 }
 
+/// This replica's state in one epoch, with what it must be able to send again.
 #[derive(Default)]
 struct Instance {
     /// `None` until the epoch is opened.
@@ -136,6 +138,7 @@ impl Epochs {
         }
     }
 
+    /// Retires all epochs of the memberships before this one.
     pub fn enter(&mut self, membership: u64) {
         self.retire_below(first_epoch(membership));
     }
@@ -148,6 +151,8 @@ impl Epochs {
 }
 
 impl HoneyBadger {
+    /// Handles a peer's step. A step beyond the window or of another membership is dropped, and noted so that
+    /// it is requested again later.
     pub(super) fn on_step(&mut self, from: NodeId, number: u64, payload: &Body, out: &mut Outbox) {
         if number < self.epochs.retired {
             return;
@@ -230,7 +235,8 @@ impl HoneyBadger {
         }
     }
 
-    /// Opens an epoch if necessary, lets `act` work on it, and carries out the effects.
+    /// Opens an epoch if necessary and lets `act` work on it. Then logs and sends the resulting steps, feeds
+    /// this replica's own steps back into the epoch, reports faults and queues the cryptographic jobs.
     fn drive(
         &mut self,
         setup: &Arc<Setup>,
@@ -265,6 +271,8 @@ impl HoneyBadger {
         self.epochs.all.entry(number).or_default().epoch = Some(epoch);
     }
 
+    /// Creates an epoch, and replays the steps and the proposal that this replica logged for it before a
+    /// restart.
     fn open(&self, setup: &Setup, number: u64, output: &mut Output) -> Epoch {
         let (mut epoch, instance) =
             (Epoch::with_jobs(setup, epoch_id(self.cluster, self.group, number)), &self.epochs.all[&number]);
@@ -277,7 +285,8 @@ impl HoneyBadger {
         epoch
     }
 
-    /// Logs and sends a step, unless this replica has sent one with its key.
+    /// Logs and sends a step, unless this replica has sent one with the same key. Returns whether the step
+    /// was new.
     fn send_step(&mut self, number: u64, to: Option<NodeId>, message: &Message, out: &mut Outbox) -> bool {
         if self.epochs.all[&number].steps.contains_key(&(message.key(), to)) {
             return false;
@@ -291,8 +300,8 @@ impl HoneyBadger {
         }
         self.epochs.remember(number, to, message, payload.clone());
         self.peers.has_progressed |= number == self.ledger.next_epoch;
-        // A group's only member runs many epochs in one turn. Their steps would fill the shard's queue and
-        // delay its other groups.
+        // A group's only member runs many epochs in one `settle`. Their steps would fill the node's send
+        // queue and delay its other groups.
         if !self.others().is_empty() {
             send_durably(to.map_or(Target::Others, Target::One), number, payload, out);
         }

@@ -1,4 +1,5 @@
-//! Reed-Solomon coding under a Merkle tree. Any `n - 2f` of the `n` shards restore the value.
+//! Reed-Solomon coding under a Merkle tree. A value is split into `n` *shards*, one for each member, and any
+//! `n - 2f` of them restore it. A shard's *position* is its index among the tree's leaves.
 
 use super::Shard;
 use crate::bft::Quorum;
@@ -28,7 +29,7 @@ pub(super) fn shard_bytes(quorum: Quorum, value_bytes: usize) -> usize {
     (LENGTH_BYTES + value_bytes).div_ceil(shards_needed(quorum)).next_multiple_of(2)
 }
 
-/// One shard per member, in the order of their positions.
+/// Returns one shard per member, in ascending order of member id.
 pub(super) fn encode(quorum: Quorum, value: &[u8]) -> Vec<Shard> {
     with_proofs(split(quorum, value))
 }
@@ -106,7 +107,8 @@ pub(super) fn with_proofs(pieces: Vec<Bytes>) -> Vec<Shard> {
 }
 
 fn leaf(position: usize, bytes: &[u8]) -> Digest {
-    // After a prefix that is not a whole subtree, the library would hash the first chunks one at a time.
+    // The two prefix bytes are hashed together with the first `FIRST_BYTES - 2` bytes of the shard. After a
+    // short first update, BLAKE3 would hash the following chunks one at a time instead of with SIMD.
     let (first, rest) = bytes.split_at(bytes.len().min(FIRST_BYTES - 2));
     let first = [&[0, position as u8], first].concat();
     Digest(blake3::Hasher::new().update(&first).update(rest).finalize().into())

@@ -1,7 +1,8 @@
-//! [`ShareReport`]: the evidence that a replica keeps of an invalid share.
+//! [`ShareReport`]: the evidence that a replica keeps of an invalid share. A *share* is a member's contribution to a common coin or to a decryption in HoneyBadgerBFT.
 //!
-//! Anyone with the public dealing can check that the share is invalid. Shares are not signed, so only the receiver, whose link
-//! authenticated the message, knows who sent it. A report therefore never proves its accused faulty to a third party.
+//! Anyone with the group's public threshold keys can check that the share is invalid. Shares are not signed,
+//! so only the receiver, whose link authenticated the message, knows who sent it. A report therefore never
+//! proves its accused faulty to a third party.
 //!
 //! ```text
 //! "quorate share 1\n" · group u32 · accused u8 · epoch u64 · proposer u8 · key u8 · round u8 · base 48 · share 48

@@ -1,4 +1,4 @@
-//! [`Job`]: the expensive cryptography of an epoch, as pure computations that may run on another thread.
+//! [`Job`]: the expensive cryptography of a HoneyBadgerBFT epoch, as pure computations that may run on another thread. A proposal is encrypted under the group's threshold key, and decrypted by combining the members' *shares*. A `label` binds a ciphertext to its epoch and proposer.
 
 use super::{InvalidShare, Output, Setup, broadcast};
 use crate::task::Work;
@@ -17,6 +17,8 @@ pub(super) enum Job {
     Combine { proposer: NodeId, ciphertext: Ciphertext, shares: Combiner },
 }
 
+/// The result of each kind of `Job`. `Encrypted` has the messages that carry the shards. `valid` is `None`
+/// for an invalid ciphertext.
 pub(super) enum Outcome {
     Encrypted(Output, Own),
     Verified {

@@ -1,6 +1,7 @@
 //! [`Ledger`]: turns the results of HoneyBadgerBFT's epochs into log entries, and hands the entries to the store once they are durable.
 //!
-//! An entry's term is its epoch. The bits from 40 up hold the number of the membership.
+//! An *epoch* is one run of the protocol, and an entry's term is its epoch. The term's bits from 40 up hold
+//! the number of the membership.
 
 use super::HoneyBadger;
 use super::checkpoint::Position;
@@ -35,8 +36,9 @@ pub(super) struct Ledger {
     pub delivered_epoch: u64,
     /// `last` and `next_epoch` at startup. The entries up to there are read back from the log, and nothing is appended meanwhile.
     recovered: (Slot, u64),
+    /// The disk read of recovered entries that is under way.
     reading: Option<JobId>,
-    /// The appended entries above `delivered`.
+    /// The appended entries above `delivered`, each with the ticket (sequence number) of its log write.
     staged: VecDeque<(Ticket, Entry)>,
     durable: Ticket,
     /// The slots and sizes of the entries that the store has not applied.
@@ -145,7 +147,9 @@ impl HoneyBadger {
         }
     }
 
-    /// All entries of the next epoch, once it has its result. They depend only on that result and on the log before it.
+    /// Returns all entries of the next epoch, once it has its result. They depend only on that result and on
+    /// the log before it. Invalid proposals are dropped, the others are merged, and the last entry is a valid
+    /// reconfiguration request or else an empty entry.
     fn entries_of_result(&self, out: &mut Outbox) -> Option<Vec<Entry>> {
         let mut proposals = Vec::new();
         for (&proposer, value) in self.epochs.get(self.ledger.next_epoch)?.result()? {

@@ -1,4 +1,6 @@
-//! The messages within one epoch, and their encoding.
+//! The messages within one HoneyBadgerBFT epoch (one run of the protocol), and their encoding. A *shard* is
+//! an erasure-coded fragment of a proposal, and a *share* is a member's contribution to a common coin or to a
+//! decryption.
 //!
 //! ```text
 //! message   proposer u8 · tag u8 · content

@@ -1,5 +1,10 @@
-//! HoneyBadgerBFT (Miller et al., CCS 2016): Byzantine agreement without a leader, and without a time-out on which safety or progress
-//! depends. [`HoneyBadger`] is one replica; `docs/internals/protocols.md#honeybadgerbft` explains its design.
+//! HoneyBadgerBFT (Miller et al., CCS 2016): Byzantine agreement without a leader, and without a time-out on
+//! which safety or progress depends. [`HoneyBadger`] is one replica;
+//! `docs/internals/protocols.md#honeybadgerbft` explains its design.
+//!
+//! An *epoch* is one run of the protocol, in which every member proposes and the group agrees on a subset of
+//! the proposals. A *step* is one message within an epoch. A *shard* here is an erasure-coded fragment of a
+//! proposal, and a *share* is a member's part of a threshold signature or decryption.
 //!
 //! | module | role |
 //! |---|---|
@@ -18,8 +23,8 @@
 //! | `evidence` | what a replica keeps of an invalid share |
 //! | `attacks` | fault injection for tests |
 //!
-//! An [`Epoch`] keeps nothing on disk. Its caller must deliver every message eventually, in any order and possibly more than once. That
-//! includes the messages that a member sends to itself.
+//! An [`Epoch`] keeps nothing on disk. Its caller must deliver every message eventually, in any order and
+//! possibly more than once. That includes the messages that a member sends to itself.
 
 mod agreement;
 pub mod attacks;
@@ -114,6 +119,7 @@ impl Setup {
     fn amplifying(&self) -> usize {
         2 * self.quorum.f() + 1
     }
+    /// Returns the member's index in ascending order of id, which is also the index of its shard.
     fn position(&self, member: NodeId) -> Option<usize> {
         self.members.iter().position(|id| id == member)
     }

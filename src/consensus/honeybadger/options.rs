@@ -1,4 +1,6 @@
-//! The limits and size settings of a HoneyBadgerBFT replica.
+//! The limits and size settings of a HoneyBadgerBFT replica. An *epoch* is one run of the protocol, and a
+//! *step* is one message within an epoch. The largest steps carry a *shard*, an erasure-coded fragment of a
+//! proposal.
 
 use super::proposal::{PROPOSAL_BATCHES_MAX, PROPOSAL_BYTES_MAX};
 use crate::pbft::Sizes;
@@ -32,6 +34,7 @@ pub(super) fn step_bytes_max(settings: &Settings) -> usize {
     STEP_BYTES_MAX.min(settings.pbft.new_view_bytes_max)
 }
 
+/// Returns the default sizes. They have PBFT's type, because both protocols share that setting.
 pub(crate) fn usual_sizes(settings: &Settings) -> Sizes {
     // An epoch holds up to 8 MiB, whatever the number of members.
     Sizes { message_bytes_max: 8 * MIB / settings.quorum.n(), proposals_max: usize::MAX, ..Sizes::usual() }

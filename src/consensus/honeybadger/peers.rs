@@ -1,4 +1,4 @@
-//! [`Peers`]: the progress of the other replicas, and the retransmission of lost messages.
+//! [`Peers`]: the progress of the other HoneyBadgerBFT replicas, and the retransmission of lost messages. An *epoch* is one run of the protocol. A replica drops the messages of epochs beyond its *window*, and asks for them again later.
 //!
 //! The core has one timer. It runs while the replica still takes part in an epoch or a connected peer is at
 //! another epoch, and it only repeats requests. Its length affects how soon a loss is repaired, and never
@@ -23,7 +23,7 @@ pub(super) struct Peers {
     pub linked: Option<NodeSet>,
     /// The `next` that this replica has last broadcast in a status.
     announced: u64,
-    /// Whether the first unfinished epoch has made progress in this turn.
+    /// Whether the first unfinished epoch has made progress since the last `announce`.
     pub has_progressed: bool,
     pub retry_at: Option<Instant>,
     retries: u32,
@@ -37,7 +37,7 @@ struct Missed {
     last: u64,
 }
 
-/// The highest value that `count` of the values reach.
+/// Returns the `count`-th highest of the values: 0 if there are fewer, and `u64::MAX` if `count` is 0.
 fn reached_by(count: usize, values: impl Iterator<Item = u64>) -> u64 {
     let Some(rank) = count.checked_sub(1) else { return u64::MAX };
     let mut values: Vec<u64> = values.collect();
@@ -62,6 +62,7 @@ impl Peers {
     pub fn ahead_of(&self, epoch: u64) -> NodeSet {
         self.next.iter().filter(|(_, next)| epoch < **next).map(|(peer, _)| *peer).collect()
     }
+    /// Records that this replica may lack the peer's messages of the epochs from `first` to `last`.
     pub fn miss(&mut self, peer: NodeId, first: u64, last: u64) {
         let missed = self.missed.entry(peer).or_insert(Missed { unrequested: first, last });
         let is_requested = missed.last < missed.unrequested;
@@ -76,6 +77,8 @@ impl HoneyBadger {
         Message::Status { next, begun: self.epochs.begun.max(next - 1), wants_reply }
     }
 
+    /// Handles a peer's status. `next` is its first unfinished epoch, and `begun` is the highest epoch that
+    /// it knows to have begun.
     pub(super) fn on_status(
         &mut self,
         from: NodeId,
@@ -103,6 +106,8 @@ impl HoneyBadger {
         }
     }
 
+    /// Handles a reconnection: asks for the peer's status, and sends it this replica's messages of all open
+    /// epochs again.
     pub(super) fn lost(&mut self, now: Instant, peer: NodeId, out: &mut Outbox) {
         if self.others().contains(peer) {
             self.peers.next.remove(&peer);
@@ -149,6 +154,8 @@ impl HoneyBadger {
         }
     }
 
+    /// When the timer has expired, asks all peers for their status and for their messages of the open epochs,
+    /// and tries to fetch decided entries.
     pub(super) fn retransmit(&mut self, now: Instant, out: &mut Outbox) {
         if self.peers.retry_at.take_if(|at| *at <= now).is_none() {
             return;
@@ -159,7 +166,9 @@ impl HoneyBadger {
         // This includes finished epochs, in which slower replicas may need votes that this one has yet to cast.
         for epoch in self.epochs.retired..=self.epochs.begun.max(self.ledger.next_epoch - 1) {
             let delivered = match self.peers.retries {
-                // Most first timeouts come from a slow network, which repeated shards would slow down further.
+                // On the first timeout, claim that all proposals are delivered, so that peers resend only
+                // votes. Most first timeouts come from a slow network, which repeated shards would slow down
+                // further.
                 1 => setup.members,
                 _ => self.epochs.get(epoch).map(|open| open.delivered(&setup)).unwrap_or_default(),
             };

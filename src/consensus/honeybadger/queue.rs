@@ -1,4 +1,4 @@
-//! [`Queue`]: the batches that this replica proposes until they take effect.
+//! [`Queue`]: the batches that this HoneyBadgerBFT replica proposes until they take effect. An *epoch* is one run of the protocol. A batch's *origin* is its submitter, with a request stream and an incarnation (a run of its process).
 //!
 //! A replica is *responsible* for the batches that its node and its clients gave it, and proposes all of
 //! them. When such a batch misses an epoch, the replica *shares* it by sending it to the others. They then
@@ -125,7 +125,7 @@ impl Queue {
     }
 
     /// Chooses the batches of a proposal, one of each node in turn. A session with only shared batches is
-    /// included with probability `2 / live`.
+    /// included with probability `2 / live`, where `live` is `n - f`.
     pub fn select(&mut self, epoch: u64, live: usize, options: &Options, random: &mut Prng) -> Vec<Batch> {
         let mut nodes: SortedMap<NodeId, Vec<Vec<&mut Waiting>>> = SortedMap::new();
         for (key, session) in &mut self.sessions {

@@ -1,11 +1,12 @@
-//! [`Reads`]: finds the index of a linearizable read in one round trip, without an epoch.
+//! [`Reads`]: finds the index of a linearizable read in one round trip, without running a HoneyBadgerBFT epoch (one run of the protocol) for it.
 //!
-//! An epoch ends only after `f + 1` correct replicas have voted in it, and one of them is among any `n - f` replicas. So a replica asks all
-//! for the highest epoch that they have voted in, and serves the read once it has finished the epochs that `n - f` of them name. A faulty
-//! replica that names a distant epoch is simply not one of those.
+//! An epoch ends only after `f + 1` correct replicas have voted in it, and one of them is among any `n - f`
+//! replicas. So a replica asks all for the highest epoch that they have voted in, and serves the read once it
+//! has finished the epochs that `n - f` of them name. A faulty replica that names a distant epoch is simply
+//! not one of those.
 //!
-//! Under load, a read therefore waits for the epochs that are in their agreement phase. No read is served between a reconfiguration request
-//! and the start of the next membership.
+//! Under load, a read therefore waits for the epochs that are in their agreement phase. No read is served
+//! between a reconfiguration request and the start of the next membership.
 
 use super::HoneyBadger;
 use crate::{Outbox, RefusalKind, Refused, Target};
@@ -24,6 +25,8 @@ pub(super) struct Reads {
 }
 
 impl Reads {
+    /// Records a replica's answer to the query `id`, which also answers all earlier queries. `voted` is the
+    /// highest epoch that it has voted in.
     pub fn reply(&mut self, from: NodeId, id: u64, voted: u64) {
         for (_, replies) in self.queries.range_mut(..=id) {
             replies.entry(from).and_modify(|known| *known = voted.min(*known)).or_insert(voted);
@@ -39,8 +42,9 @@ impl Reads {
 impl HoneyBadger {
     /// Returns the highest epoch that this replica has voted in or finished.
     ///
-    /// Retired epochs count as voted in. A replica that enters a membership while it lags retires unfinished
-    /// epochs, and a compaction then removes its votes in them from the log.
+    /// Retired epochs, in which this replica no longer takes part, count as voted in. A replica that enters a
+    /// membership while it lags retires unfinished epochs, and a compaction then removes its votes in them
+    /// from the log.
     pub(super) fn voted(&self) -> u64 {
         self.epochs.voted.max(self.ledger.next_epoch.max(self.epochs.retired) - 1)
     }

@@ -28,6 +28,7 @@ pub struct HoneyBadger {
     pub(super) cluster: ClusterId,
     pub(super) group: GroupId,
     pub(super) me: NodeId,
+    /// This node's incarnation, which identifies the current run of its process.
     pub(super) boot: u64,
     /// The number of the membership that `setup`, `epochs` and `peers` belong to.
     pub(super) membership: u64,
@@ -91,7 +92,7 @@ impl Protocol for HoneyBadger {
         self.deliver(out);
         self.checkpointer.settle(now, out);
         self.follow_checkpointer(out);
-        // Each of these can enable the others.
+        // Each of these steps can enable the others, so repeat them until none has work left.
         loop {
             self.resume_epochs(out);
             self.append_decided(out);
@@ -184,7 +185,8 @@ impl HoneyBadger {
         }
     }
 
-    /// Queues a batch that `from` has submitted, or has passed on from its own queue.
+    /// Queues a batch that `from` has submitted, or has passed on from its own queue. `is_responsible` is set
+    /// in the first case: this replica must then propose the batch until it takes effect.
     fn submit(
         &mut self,
         from: NodeId,
@@ -237,6 +239,7 @@ impl HoneyBadger {
         }
     }
 
+    /// Passes an input to the checkpointer, and handles the resulting events.
     fn consult(&mut self, now: Instant, input: Input<Message>, out: &mut Outbox) {
         self.checkpointer.input(now, input, out);
         self.follow_checkpointer(out);
@@ -266,6 +269,8 @@ impl HoneyBadger {
         self.retire();
     }
 
+    /// Tells the queue which batches a snapshot already covers, given the last applied sequence number of
+    /// each submitter.
     pub(super) fn recall_sessions(&mut self, sessions: Vec<(Origin, u64)>) {
         for (origin, last) in sessions {
             if origin.node != OPERATOR && self.checkpointer.keys().knows(origin.node) {

@@ -1,4 +1,6 @@
-//! Asynchronous common subset (Ben-Or, Kelmer and Rabin 1994; figure 4 of the paper). All correct members get the same `n - f` or more values.
+//! Asynchronous common subset (Ben-Or, Kelmer and Rabin 1994; figure 4 of the HoneyBadgerBFT paper). Each
+//! member's value has a reliable broadcast, and a binary agreement on whether it is included. All correct
+//! members get the same `n - f` or more values.
 
 use super::agreement::Agreement;
 use super::broadcast::Broadcast;

@@ -32,6 +32,7 @@ pub struct Group {
     protocol: ProtocolKind,
     settings: Settings,
     nodes: BTreeMap<u8, Node>,
+    /// The pairs of nodes whose link is cut, in both directions.
     cuts: BTreeSet<(u8, u8)>,
     /// Arrival time, sender, receiver and message, in order of arrival.
     network: VecDeque<(Instant, u8, u8, Message)>,
@@ -139,6 +140,7 @@ impl Group {
         self.crash_unnoticed(id);
         self.report_links();
     }
+    /// Stops a node without reporting the lost links to its peers.
     pub fn crash_unnoticed(&mut self, id: u8) {
         self.nodes.get_mut(&id).expect("a member").core = None;
         self.network.retain(|(_, from, to, _)| *from != id && *to != id);
@@ -148,6 +150,7 @@ impl Group {
         self.network.retain(|(_, from, to, _)| !self.cuts.contains(&(*from, *to)));
         self.report_links();
     }
+    /// Restores the link between two nodes.
     pub fn join(&mut self, a: u8, b: u8) {
         if self.cuts.remove(&(a, b)) && self.cuts.remove(&(b, a)) {
             self.report_links();
@@ -227,6 +230,8 @@ impl Group {
         self.settle(id);
     }
 
+    /// Settles a core, puts its messages on the network, and answers its requests to the disk and the store
+    /// at once.
     fn settle(&mut self, id: u8) {
         let (linked, members) = (self.linked(id), self.members());
         let Node { core: Some(core), out, disk, .. } = self.nodes.get_mut(&id).expect("a member") else {

@@ -12,7 +12,7 @@ use std::hash::{Hash, Hasher};
 pub(super) struct Acceptance {
     pub ballot: Ballot,
     pub entry: Entry,
-    /// The ticket of the log write that holds the value.
+    /// The ticket (sequence number) of the log write that holds the value.
     pub ticket: Ticket,
 }
 

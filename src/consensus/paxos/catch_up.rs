@@ -35,6 +35,7 @@ pub(super) struct CatchUp {
     due: Option<Instant>,
     /// The commit index when the wait for a first request began.
     stuck_at: Slot,
+    /// The number of timeouts since the source last brought progress.
     timeouts: u32,
     /// The peers that did not answer.
     failed: NodeSet,
@@ -44,6 +45,7 @@ pub(super) struct CatchUp {
 
 #[derive(Clone, Copy, Debug)]
 struct Staging {
+    /// The snapshot's last slot, with its term and timestamp.
     mark: Mark,
     total: u64,
     /// The node has received all bytes below this offset.
@@ -53,6 +55,7 @@ struct Staging {
 /// The source's state for one peer that is fetching from it.
 #[derive(Clone, Debug)]
 pub(super) struct Serving {
+    /// The id of the peer's newest request.
     id: u64,
     /// What to send next; `None` when the window has ended.
     cursor: Option<Cursor>,
@@ -64,8 +67,10 @@ pub(super) struct Serving {
     /// The messages and bytes that are left in the window.
     messages: usize,
     bytes: usize,
-    /// The peer needs the log above this slot, and the log keeps it until `Learner::grown` reaches the limit.
+    /// `(slot, limit)`: the peer needs the log above `slot`. The log keeps it until `Learner::grown`, the
+    /// bytes chosen so far, exceeds `limit`.
     needs: Option<(Slot, u64)>,
+    /// When the peer last sent a request.
     asked: Instant,
 }
 
@@ -95,6 +100,7 @@ impl CatchUp {
 }
 
 impl Serving {
+    /// Whether the peer, which has this commit index, is still fetching a snapshot.
     pub fn is_snapshot(&self, peer_commit: Slot) -> bool {
         self.needs.is_some_and(|(slot, _)| peer_commit < slot)
     }
@@ -112,8 +118,8 @@ impl Replica {
     pub(super) fn can_catch_up(&self) -> bool {
         self.ahead().any(|peer| !self.catch_up.failed.contains(peer.id))
     }
-    /// Requests missing values at the end of a turn. Unless `has_gap`, it first waits a heartbeat interval,
-    /// because the missing messages are usually in flight.
+    /// Requests missing values, from `settle`. Unless `has_gap`, it first waits a heartbeat interval, because
+    /// the missing messages are usually in flight.
     pub(super) fn request_missing(&mut self, has_gap: bool, out: &mut Outbox) {
         let (now, commit) = (self.now, self.commit());
         self.catch_up.staging.take_if(|staging| staging.mark.slot <= commit);
@@ -137,7 +143,8 @@ impl Replica {
     pub(super) fn stop_catching_up(&mut self) {
         self.catch_up = CatchUp { id: self.catch_up.id, ..CatchUp::default() };
     }
-    /// Keeps the source unless it has failed too often.
+    /// Counts a timeout of the source, and keeps the source unless it has failed too often. Otherwise picks
+    /// the peer that is furthest ahead, preferring those that have not failed.
     fn choose_source(&mut self) {
         let state = &mut self.catch_up;
         if let Some(source) = state.source {
@@ -168,7 +175,8 @@ impl Replica {
             self.reply(source, Ballot::ZERO, kind, out);
         }
     }
-    /// Records that a part of a window has arrived, and requests the next window after its last part.
+    /// Records that a part of a window has arrived, and requests the next window after its last part. `ends`
+    /// is the request's id in that last part, and zero in the others.
     fn note_part(&mut self, from: NodeId, ends: u64, is_progress: bool, out: &mut Outbox) {
         if self.catch_up.source != Some(from) {
             return;
@@ -224,7 +232,7 @@ impl Replica {
             self.commit_next(out);
         }
     }
-    /// Passes a chunk to the node for installation if it is the next one.
+    /// Passes a chunk to the node for installation if it is the next one, and returns whether it was.
     fn stage(&mut self, chunk: Staging, body: Body, out: &mut Outbox) -> bool {
         let Staging { mark, total, next: offset } = chunk;
         let staging = &mut self.catch_up.staging;
@@ -246,7 +254,8 @@ impl Replica {
             self.learner.skip_through(slot);
             let epoch = self.roles.current().epoch;
             Members::decode(members.bytes()).into_iter().for_each(|state| self.roles.install(state));
-            // Otherwise the proposer still has the request in its queue.
+            // A later epoch supersedes the pending change of members. In the same epoch the change stays,
+            // because the proposer still has its request in the queue.
             if epoch < self.roles.current().epoch {
                 self.change = None;
             }
@@ -262,6 +271,7 @@ impl Replica {
 
 /// The source's side.
 impl Replica {
+    /// Begins to send a peer one window of values or snapshot chunks from `cursor` on.
     fn on_fetch(&mut self, from: NodeId, id: u64, cursor: Cursor, out: &mut Outbox) {
         if matches!(cursor, Cursor::Entries(slot) if self.commit() < slot) {
             return self.send_status(from, false, out);
@@ -321,7 +331,8 @@ impl Replica {
             out.ship(job, fetch);
         }
     }
-    /// Counts a message against the window. Returns its `ends` field.
+    /// Counts a message against the window, and moves the cursor to `next`. Returns the message's `ends`
+    /// field: the request's id if the window ends with it, and otherwise zero.
     fn advance(&mut self, to: NodeId, bytes: usize, next: Option<Cursor>) -> u64 {
         let Some(serving) = self.serving(to) else { return 0 };
         (serving.messages, serving.bytes) = (serving.messages - 1, serving.bytes.saturating_sub(bytes));

@@ -67,13 +67,14 @@ pub struct Paxos {
     /// When the first undecided slot began to block the log, and when this replica will try to decide it. It
     /// is set while there is such a slot.
     back_off: Option<(Instant, Instant)>,
+    /// How often the back-off has been doubled.
     doublings: u32,
     /// How far above the commit index this replica begins phase 1, at most alpha. A back-off shrinks it,
     /// because more proposals would only lengthen the queue of a slow disk or link. Each decision widens it.
     window: u64,
     /// After a back-off, the range of slots that this replica has yet to try.
     recovery: Option<(Slot, Slot)>,
-    /// The membership's epoch and the commit index at the end of the last turn.
+    /// The membership's epoch and the commit index at the last `settle`.
     settled: (u64, Slot),
     reads: Reads,
     /// When to exchange commit indexes. `None` while quiescent.
@@ -131,6 +132,7 @@ impl Paxos {
         self.proposers.values().for_each(|proposer| proposer.hash_state(to));
         self.reads.hash_state(to);
     }
+    /// Returns why this replica cannot propose a change of members: it is not a voter.
     pub(super) fn refusal_of_change(&self) -> Option<ReconfigError> {
         let replica = &self.replica;
         let is_voter = replica.is_member() && replica.voters().contains(replica.me);
@@ -320,6 +322,7 @@ impl Paxos {
             None => is_majority(self.replica.voters(), self.replica.reachable()),
         }
     }
+    /// Returns why a request must be refused, if it must. `is_full` says whether the request's queue is full.
     fn refusal(&self, is_full: bool) -> Option<RefusalKind> {
         if !self.replica.is_member() || !self.is_connected() {
             return Some(RefusalKind::NotLeader { leader: None });

@@ -24,8 +24,8 @@ pub struct Learner {
     commit: Slot,
     /// The timestamp of the entry at `delivered`.
     stamp: Stamp,
-    /// The newest values, which end at `commit`, each with the ticket of its log write. A value that is not
-    /// durable yet is never evicted.
+    /// The newest values, which end at `commit`, each with the ticket (sequence number) of its log write. A
+    /// value that is not durable yet is never evicted.
     cache: VecDeque<(Entry, Ticket)>,
     /// The size of the bodies in `cache`.
     bytes: usize,
@@ -92,8 +92,9 @@ impl Learner {
             self.evict_first();
         }
     }
-    /// Records the store's applied slot, capped at `delivered`. The store may report the slot of a snapshot
-    /// before its installation is reported, and timestamps must then continue from that snapshot's.
+    /// Records the store's applied slot, capped at `delivered`. The store may report a snapshot's slot before
+    /// the core learns that the snapshot is installed. `restart_at` must still run then, so that timestamps
+    /// continue from the snapshot's.
     pub(super) fn note_applied(&mut self, slot: Slot) {
         self.applied = self.applied.max(slot.min(self.delivered));
     }
@@ -120,7 +121,7 @@ impl Learner {
         (self.delivered, self.stamp) = (entry.slot, self.stamp.max(entry.stamp));
         out.commit(Entry { stamp: self.stamp, ..entry });
     }
-    /// Ends the read `job`, if it is this learner's.
+    /// Returns whether `job` is this learner's disk read, and if so marks it as finished.
     pub(super) fn ends_job(&mut self, job: JobId) -> bool {
         self.job.take_if(|own| *own == job).is_some()
     }

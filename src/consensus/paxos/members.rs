@@ -1,11 +1,11 @@
 //! Determines who votes in which slot of a Paxos group, and how that changes ("Paxos Made Simple", 3, last
 //! paragraph).
 //!
-//! A proposer works at most alpha slots above its commit index, so it knows the voters of every slot that it
-//! proposes in. A change of the voters takes two entries. The first, chosen in slot i, lists the old and the
-//! new voters: the old ones decide the slots below i + alpha, and the new ones the rest. The second drops the
-//! old voters. It is proposed when a majority of the new voters has recorded all slots of the old ones,
-//! because the old voters may be switched off then.
+//! *Alpha* is the fixed length of the pipeline. A proposer works at most alpha slots above its commit index,
+//! so it knows the voters of every slot that it proposes in. A change of the voters takes two entries. The
+//! first, chosen in slot i, lists the old and the new voters: the old ones decide the slots below i + alpha,
+//! and the new ones the rest. The second drops the old voters. It is proposed when a majority of the new
+//! voters has recorded all slots of the old ones, because the old voters may be switched off then.
 //!
 //! The first entry names the old voters so that a snapshot from inside the window still tells who decides its
 //! remaining slots.
@@ -43,6 +43,7 @@ pub(super) struct Change {
     batch: Option<Batch>,
     /// The members that have sent a message since the request arrived.
     pub heard: NodeSet,
+    /// When the request is dropped unless it has been proposed.
     expires: Instant,
 }
 
@@ -51,6 +52,8 @@ pub(super) fn is_change(entry: &Entry) -> bool {
 }
 
 impl Roles {
+    /// Starts from the `initial` members, or from the later membership `start` that a joining replica was
+    /// given. Then applies the snapshot's membership.
     pub fn new(initial: NodeSet, start: Option<Membership>, snapshot: Members, alpha: u64) -> Roles {
         let start = start.filter(|start| 0 < start.epoch).map(|it| Configuration::new(Slot::ZERO, it));
         let current = start.unwrap_or_else(|| Configuration::initial(initial));

@@ -2,7 +2,8 @@
 //! that paper.
 //!
 //! [`Paxos`] has no leader: any replica runs both phases for each slot. In [`MultiPaxos`], a leader runs
-//! phase 1 once for all slots. Both are built from the same parts:
+//! phase 1 once for all slots. A *slot* is one instance of Paxos, and an index in the log. Both are built
+//! from the same parts:
 //!
 //! - `Proposer`, [`Acceptor`], [`Learner`]: the three roles.
 //! - [`Replica`]: an acceptor and a learner with their log records and messages.

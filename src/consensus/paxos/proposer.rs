@@ -93,7 +93,8 @@ impl Proposer {
     pub(super) fn last_reported(&self) -> Option<Slot> {
         self.reported.last_key_value().map(|(slot, _)| *slot)
     }
-    /// Whether an acceptor has reported a value for the next slot, which must then be proposed.
+    /// Whether an acceptor has reported a value for the next slot, so that the proposer is bound to propose
+    /// that value.
     pub(super) fn is_bound(&self) -> bool {
         self.reported.contains_key(&self.next())
     }

@@ -1,4 +1,4 @@
-//! [`Reads`]: linearizable reads that wait for a quorum's answers to a round of queries. The reads of one turn share a round.
+//! [`Reads`]: linearizable reads of a Paxos replica that wait for a quorum's answers to a round of queries. The reads that arrive between two calls of `settle` share a round.
 
 use crate::{Outbox, RefusalKind, Refused};
 use quorate_core::base::{Instant, NodeId, NodeSet, Slot};
@@ -46,7 +46,7 @@ impl Reads {
         let (round, answered) = (self.round + 1, NodeSet::default());
         self.waiting.push_back(Read { from, id, round, arrived: now, answered, index: Slot::ZERO });
     }
-    /// Begins a round if a read waits for one and fewer than `rounds_max` are open.
+    /// Begins a round if a read waits for one and fewer than `rounds_max` are open. Returns whether it did.
     pub fn begin_round(&mut self, rounds_max: usize) -> bool {
         let open = self.waiting.front().map_or(0, |oldest| self.round + 1 - oldest.round);
         let is_needed =

@@ -14,7 +14,8 @@ use quorate_core::wire::members::Membership;
 use quorate_core::wire::paxos::{self, Note};
 use quorate_core::wire::{Batch, Entry, Message, Record};
 
-// Alpha bounds the pipeline, and is also the number of no-ops that a change of the voters costs. Logs depend on it, so it never changes.
+// Alpha is the number of slots above its commit index that a proposer may use. It is also the number of
+// no-ops that a change of the voters costs. Logs depend on it, so it never changes.
 const ALPHA: u64 = 256;
 const MULTI_ALPHA: u64 = 1024;
 

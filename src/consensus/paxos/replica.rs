@@ -45,9 +45,11 @@ const NUMBER_MAX: u64 = 1 << 62;
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub id: NodeId,
+    /// The number of earlier members that had the peer's position.
     generation: u32,
     /// The peer's commit index. `None` after messages to the peer were lost, because it may have restarted.
     pub commit: Option<Slot>,
+    /// The commit index that the peer would still have after a crash.
     pub recorded: Slot,
     pub heard: Instant,
     /// The values or the snapshot that the peer is fetching from this replica.
@@ -59,10 +61,12 @@ pub(super) struct Peer {
 pub struct Replica {
     pub(super) options: Options,
     pub(super) me: NodeId,
+    /// The number of earlier members that had this replica's position.
     pub(super) generation: u32,
-    /// See `Entry::memory_mib_max`.
+    /// The memory limit that this replica puts into the entries that it proposes; 0 for none.
     pub(super) memory_mib_max: u32,
-    /// See `ProtocolExt::trim_log`.
+    /// Up to this slot, the log keeps no entries below a snapshot for peers that might fall behind
+    /// (`ProtocolExt::trim_log`).
     pub(super) trimmed: Slot,
     pub(super) cluster: ClusterId,
     pub(super) prng: Prng,
@@ -71,7 +75,9 @@ pub struct Replica {
 
     pub(super) acceptor: Acceptor,
     pub(super) learner: Learner,
+    /// Who votes in which slot.
     pub(super) roles: Roles,
+    /// The operator's change of members that this replica is trying to have chosen.
     pub(super) change: Option<Box<Change>>,
 
     /// The ticket of this replica's newest record, and the newest durable ticket of the shard.
@@ -94,6 +100,7 @@ pub struct Replica {
     pub(super) catch_up: CatchUp,
     pub(super) next_job: JobId,
     pub(super) log_space: LogSpace,
+    /// Whether the node is shutting down gracefully.
     pub(super) is_draining: bool,
     /// The replica stays awake until then.
     pub(super) busy_until: Instant,
@@ -149,6 +156,7 @@ impl Replica {
         };
         self.peers.iter().filter(is_up).map(|peer| peer.id).chain([self.me]).collect()
     }
+    /// Keeps the replica from quiescing for a while, because a request has arrived.
     pub(super) fn note_request(&mut self) {
         self.busy_until = self.now.after(QUIESCE_AFTER);
     }
@@ -281,7 +289,7 @@ impl Replica {
             self.log_compaction(out);
         }
     }
-    /// Delivers chosen values to the store and trims the cache. Every turn ends with it.
+    /// Delivers chosen values to the store and trims the cache. Every `settle` ends with it.
     pub(super) fn deliver(&mut self, out: &mut Outbox) {
         self.learner.deliver(&self.options, &mut self.next_job, out);
         self.learner.evict(&self.options, self.durable);
@@ -310,14 +318,16 @@ impl Replica {
         self.recording = Some((self.write(Note::Chosen { commit }, out), commit));
     }
 
-    /// Promises `ballot` for all slots, unless a higher one is promised.
+    /// Promises `ballot` for all slots, unless a higher one is promised. Returns whether `ballot` is now the
+    /// promise.
     pub(super) fn promise_all(&mut self, ballot: Ballot, out: &mut Outbox) -> bool {
         if self.acceptor.promise_all(ballot) {
             self.write(Note::Promised { ballot }, out);
         }
         self.acceptor.promised() == ballot
     }
-    /// Promises `ballot` for an undecided slot, unless a higher one is promised.
+    /// Promises `ballot` for an undecided slot, unless a higher one is promised. Returns whether `ballot` is
+    /// now the promise.
     pub(super) fn promise(&mut self, slot: Slot, ballot: Ballot, out: &mut Outbox) -> bool {
         assert!(self.commit() < slot);
         if self.acceptor.promise(slot, ballot) {

@@ -1,6 +1,8 @@
 //! Recovers from lost PBFT messages. Each replica periodically sends its status, and peers answer with
 //! whatever it lacks (status messages, TOCS 2002, 5.2).
 //!
+//! A *value* is the entry that is proposed for a slot, and a `Place` holds the agreement state of one slot.
+//!
 //! A replica treats a slot as decided when `f + 1` peers say so, because one of them is correct. It verifies
 //! values by their digests.
 //!
@@ -53,7 +55,8 @@ enum Asked {
     Lost,
 }
 
-/// The checkpoints of this many snapshots are in every answer, so that a transfer begins at once.
+/// An answer always includes the checkpoint votes for this many snapshots, so that a state transfer can begin
+/// at once. Longer lists are rate-limited.
 const FEW_SNAPSHOTS: usize = 3;
 
 impl Pbft {
@@ -121,6 +124,8 @@ impl Pbft {
         self.send_logged(Target::One(node), Message::Status(self.own_status(bodies, moves)), out);
     }
 
+    /// Returns this replica's status. `bodies` asks the receiver for missing values. `moves` says that this
+    /// replica is making steady progress and needs no answer.
     pub(super) fn own_status(&self, bodies: bool, moves: bool) -> Status {
         let stable = self.checkpoints.stable.slot;
         let (view, active, executed, complains) = (self.view, self.active, self.executed, self.complains());
@@ -197,6 +202,8 @@ impl Pbft {
         }
     }
 
+    /// Records a peer's status, and sends the peer what it lacks unless it is keeping up or was just
+    /// answered. `bodies` says that the peer asks this replica for missing values.
     pub(super) fn on_status(
         &mut self,
         now: Instant,
@@ -258,6 +265,8 @@ impl Pbft {
         }
     }
 
+    /// Helps a peer that has not begun this replica's view, by sending the new-view or this replica's
+    /// view-change.
     fn answer_view(&mut self, now: Instant, to: NodeId, asked: Asked, out: &mut Outbox) {
         if self.new_view.is_none() {
             self.resend_view_change(now, to, asked, out);
@@ -290,6 +299,8 @@ impl Pbft {
         (self.changing.timeout.span() / 8).min(usual.max(self.peers.stall_after()))
     }
 
+    /// Sends a peer the decisions above its `executed` slot: digests, and the values too if it has asked this
+    /// replica for them.
     fn answer_decided(&mut self, now: Instant, to: NodeId, executed: Slot, asked: Asked, out: &mut Outbox) {
         // The peer may be too far behind for single values, from this replica or from another whose
         // confirmation it needs. So send the checkpoint votes for a state transfer. They count towards the
@@ -421,7 +432,7 @@ impl Pbft {
             self.peers.commits.record_sent(now, to, last.slot);
         }
         let view = self.view;
-        // The pre-prepares of this turn go to all peers anyway, after their records. These copies wait for
+        // The newly assigned pre-prepares go to all peers anyway, after their records. These copies wait for
         // everything written so far.
         for message in self.pre_prepares(proposals.into_iter(), self.options.sign_pre_prepares) {
             self.send_logged(Target::One(to), message, out);
@@ -438,8 +449,8 @@ impl Pbft {
     /// The peer may already have them or be about to receive them. Without a limit, each status in a slow
     /// group would make the primary resend all open proposals, which would slow it further.
     fn proposal_budget(&mut self, now: Instant, to: NodeId, status: PeerStatus) -> usize {
-        // A peer that is level with this replica may have been so long before its status said it. It counts
-        // as stalled for as long as this replica is.
+        // A peer that has executed as much as this replica may have been waiting long before its status
+        // arrived. It counts as stalled for as long as this replica is.
         let is_in_sync = self.executed <= status.executed;
         let since = if is_in_sync { status.since.min(self.peers.executed_at) } else { status.since };
         let pause = self.repeat_after();
@@ -447,6 +458,7 @@ impl Pbft {
         if may { self.options.message_bytes_max } else { 0 }
     }
 
+    /// Handles a peer's report of decided slots, executes what it can, and asks for more.
     pub(super) fn on_decided(
         &mut self,
         now: Instant,

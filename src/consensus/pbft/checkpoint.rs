@@ -1,6 +1,9 @@
 //! PBFT checkpoints. Every K slots, each replica votes with the digest of its state. A quorum of matching
 //! votes makes the checkpoint stable, and the slots below it are discarded (TOCS 2002, 4.3).
 //!
+//! The *store* computes the digests asynchronously. A *marker entry* is an entry without commands that
+//! requests a snapshot. The *low watermark* is the slot above which a replica takes part in agreement.
+//!
 //! Some checkpoints are also *snapshot slots*, at which the store (the state machine) may save its state to
 //! disk for transfer. These slots depend only on the log, so all replicas agree on them and `f + 1` can
 //! attest to each. Checkpoint messages mark them as `kept`, because a replica that was offline cannot compute
@@ -56,14 +59,16 @@ pub(super) struct Checkpoints {
     pub is_snapshot_due: bool,
     /// This replica's signatures on its own checkpoints, made with its current key, so that a repeated
     /// request costs no new signature.
-    said: SortedMap<Vote, HybridSignature>,
+    signatures: SortedMap<Vote, HybridSignature>,
     /// The slot of this replica's newest durable snapshot.
     pub snapshot: Slot,
     /// The slot of the newest snapshot that the store was asked to save.
     pub asked_snapshot: Slot,
     /// The log's compaction index.
     pub compacted: Slot,
+    /// The stable snapshots that the log still spans, for peers that are catching up.
     trail: Trail,
+    /// Decides which periodic snapshots are skipped.
     spacing: Spacing,
 }
 
@@ -83,7 +88,7 @@ impl Checkpoints {
             kept: SortedMap::new(),
             bytes: 0,
             is_snapshot_due: false,
-            said: SortedMap::new(),
+            signatures: SortedMap::new(),
             snapshot,
             asked_snapshot: snapshot,
             // Advance only to a snapshot, because peers are told that they can fetch this state.
@@ -140,6 +145,7 @@ impl Checkpoints {
             *state = Some(vote.digest);
         }
     }
+    /// The slot of the newest snapshot that is both durable and stable.
     pub fn stable_snapshot(&self) -> Slot {
         self.trail.snapshots.last().map_or(self.compacted, |(slot, ..)| *slot)
     }
@@ -183,7 +189,7 @@ impl Checkpoints {
         self.snapshots.retain(|node, _| members.contains(*node));
         self.signed.clear();
         self.votes.clear();
-        self.said.clear();
+        self.signatures.clear();
     }
     /// This replica's stable checkpoints at snapshot slots above `slot`.
     pub fn kept(&self, slot: Slot) -> Vec<Vote> {
@@ -193,7 +199,8 @@ impl Checkpoints {
 }
 
 impl Pbft {
-    /// "A checkpoint is taken when a request with a sequence number divisible by K is executed."
+    /// Requests the store's digest, and perhaps a snapshot, if the last executed slot is a checkpoint: "A
+    /// checkpoint is taken when a request with a sequence number divisible by K is executed."
     pub(super) fn ask_digest(&mut self) {
         let slot = self.executed;
         if !slot.0.is_multiple_of(self.options.checkpoint_every) {
@@ -259,6 +266,7 @@ impl Pbft {
         }
     }
 
+    /// Logs and sends this replica's vote for a checkpoint whose digest it was waiting for.
     fn vote_checkpoint(&mut self, slot: Slot, digest: Digest, out: &mut Outbox) {
         let Some(timestamp) = self.checkpoints.asked.remove(&slot) else { return };
         if slot <= self.checkpoints.stable.slot {
@@ -295,10 +303,10 @@ impl Pbft {
 
     fn sign_checkpoint(&mut self, vote: Vote) -> HybridSignature {
         let sign = || self.keys.sign_hybrid(&signed_checkpoint(self.group, &vote));
-        let signature = self.checkpoints.said.entry(vote).or_insert_with(sign).clone();
+        let signature = self.checkpoints.signatures.entry(vote).or_insert_with(sign).clone();
         // Drop the oldest, which peers stop asking for first.
-        if self.announced_max() < self.checkpoints.said.len() {
-            self.checkpoints.said.pop_first();
+        if self.announced_max() < self.checkpoints.signatures.len() {
+            self.checkpoints.signatures.pop_first();
         }
         signature
     }
@@ -360,18 +368,19 @@ impl Pbft {
         if digests.all(|digest| Some(digest) == first) {
             return;
         }
-        let mut said = votes.clone();
+        let mut signatures = votes.clone();
         if let Some(digest) = own {
-            said.insert(self.me, (digest, self.sign_checkpoint(Vote { slot, digest })));
+            signatures.insert(self.me, (digest, self.sign_checkpoint(Vote { slot, digest })));
         }
-        let votes_for = |digest: Digest| said.iter().filter(move |(_, (other, _))| *other == digest);
-        let agreed = said.values().map(|(digest, _)| *digest);
+        let votes_for = |digest: Digest| signatures.iter().filter(move |(_, (other, _))| *other == digest);
+        let agreed = signatures.values().map(|(digest, _)| *digest);
         let Some(digest) = agreed.into_iter().find(|d| self.quorum.strong() <= votes_for(*d).count()) else {
             return;
         };
         let others: Vec<_> =
             votes_for(digest).map(|(node, (_, signature))| (*node, signature.classical)).collect();
-        let conflicting = said.iter().filter(|(node, (other, _))| *other != digest && **node != self.me);
+        let conflicting =
+            signatures.iter().filter(|(node, (other, _))| *other != digest && **node != self.me);
         let conflicting: Vec<_> =
             conflicting.map(|(node, (other, signature))| (*node, *other, signature.clone())).collect();
         for (node, other, signature) in conflicting {
@@ -414,6 +423,7 @@ impl Pbft {
         self.follow_checkpoints(out);
     }
 
+    /// Handles a checkpoint on which a quorum agrees.
     fn agreed_checkpoint(&mut self, vote: Vote, out: &mut Outbox) {
         match self.checkpoints.own(vote.slot) {
             // An epoch's last checkpoint becomes stable only when the next epoch is entered, because the
@@ -452,8 +462,8 @@ impl Pbft {
         }
     }
 
-    /// "It discards all pre-prepare, prepare and commit messages with sequence numbers less than or equal to n, and all earlier
-    /// checkpoints" (4.3).
+    /// Makes a checkpoint stable: "It discards all pre-prepare, prepare and commit messages with sequence
+    /// numbers less than or equal to n, and all earlier checkpoints" (4.3).
     pub(super) fn stabilize(&mut self, vote: Vote, out: &mut Outbox) {
         assert!(self.checkpoints.stable.slot < vote.slot && vote.slot <= self.executed);
         self.checkpoints.stable = vote;

@@ -4,7 +4,8 @@
 //!
 //! A MAC convinces only one replica. So a backup accepts such a batch if its own MAC is valid, if the client
 //! has also signed the batch, or if `f + 1` replicas have accepted it, one of which is correct. Until then
-//! the backup *doubts* the slot, and sends no prepare for it.
+//! the backup *doubts* the slot, and sends no prepare for it. A `Place` holds the agreement state of one
+//! slot.
 //!
 //! A client whose MACs convince only the primary can thus stall a slot and all later ones. This is the
 //! big-MAC attack (Clement and others, "Making Byzantine Fault Tolerant Systems Tolerate Byzantine Faults",
@@ -41,6 +42,7 @@ impl Pbft {
         self.options.client_macs && batch.origin.lane < LANES_MAX && self.is_unsigned(batch)
     }
 
+    /// Whether the batch is from a known native client and has no signature.
     fn is_unsigned(&self, batch: &Batch) -> bool {
         let client = batch.origin.node;
         client != OPERATOR
@@ -85,8 +87,8 @@ impl Pbft {
     }
     /// Whether the batch carries a valid client MAC for this replica.
     pub(super) fn has_valid_mac(&self, batch: &Batch) -> bool {
-        let said = || signed_batch(self.group, batch);
-        batch.macs.of(self.me).is_some_and(|mac| self.keys.is_from(batch.origin.node, &said(), mac))
+        let signed = || signed_batch(self.group, batch);
+        batch.macs.of(self.me).is_some_and(|mac| self.keys.is_from(batch.origin.node, &signed(), mac))
     }
 
     /// Accepts a doubted assignment if its batch can now be trusted.
@@ -127,6 +129,8 @@ impl Pbft {
         self.client_macs.doubts.clear();
     }
 
+    /// Requires signatures from the clients whose MAC-only batches have stalled a slot for which `counts` is
+    /// true.
     fn blame(&mut self, now: Instant, counts: impl Fn(Slot, &Place) -> bool) {
         let waits = |place: &Place| self.peers.stall_after() <= now.since(place.since);
         let held =

@@ -4,6 +4,9 @@
 //! 3 n while all replicas vote (`fast`). SBFT has collectors too, and uses threshold signatures (Golan Gueta
 //! and others, DSN 2019, V). MACs do the job at a thousandth of the cost (TOCS 2002, 5.2).
 //!
+//! A *certificate* is the set of votes on one slot that the collector sends to one member, each with its MAC
+//! for that member. A `Place` holds the agreement state of one slot, and a *turn* is one batch of inputs.
+//!
 //! The collector is not trusted. It cannot forge votes, but it can withhold them, or receive votes whose MACs
 //! are valid for only some replicas. Slots then stall, every replica sends its status, and all peers resend
 //! the votes that it lacks (`catch_up`). If the collector repeatedly fails to deliver those votes even late,
@@ -84,9 +87,11 @@ pub(super) struct Collecting {
     /// How often the collector's votes were overdue, and when that first happened.
     missed: u32,
     missed_since: Instant,
+    /// How long to ask for direct votes. It doubles and recovers like a view-change timeout.
     timeout: ViewTimeout,
     /// The voters whose MACs for this replica were invalid, as forwarded by the current collector.
     pub bad_macs: NodeSet,
+    /// When the last invalid MAC arrived.
     bad_mac_at: Instant,
     /// Until when this replica asks for direct votes.
     until: Option<Instant>,
@@ -150,6 +155,7 @@ impl Collecting {
 }
 
 impl Pbft {
+    /// Whether the group is large enough for its votes to go through the primary.
     pub(super) fn collects_votes(&self) -> bool {
         self.options.collect_from <= self.members.len()
     }

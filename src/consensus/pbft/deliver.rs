@@ -1,5 +1,5 @@
 //! Hands the entries that PBFT has executed to the store (the state machine), in order and within a memory
-//! budget.
+//! budget. A slot is *executed* when PBFT has released its entry in order. The store applies it later.
 //!
 //! After a restart, most of their bodies are only in the log. They are read back in portions while the store
 //! applies earlier entries, and newly executed entries queue behind them.
@@ -37,13 +37,15 @@ pub(super) struct Delivery {
     given_bytes: usize,
     /// The last slot that the store has applied.
     applied: Slot,
-    /// The entries up to here reach the store by another way (`recover::takeover`), and are not handed over.
+    /// The entries up to here are not handed over, because the hierarchical protocol delivers them to the
+    /// store itself (`recover::takeover`).
     pub skipped: Slot,
     /// When execution last had to wait for the store.
     pub lagged_at: Instant,
 }
 
 impl Due {
+    /// Whether the item can be handed over now, because it needs no body from the log.
     fn is_here(&self) -> bool {
         !matches!(self, Due::Entry { stored: Some(_), .. })
     }

@@ -48,6 +48,7 @@ pub(super) enum Early {
 }
 
 impl Pbft {
+    /// Whether this replica is a primary that uses early pre-prepares.
     fn may_be_early(&self) -> bool {
         self.options.early_pre_prepares && 1 < self.members.len() && self.is_primary()
     }
@@ -71,14 +72,14 @@ impl Pbft {
 
     /// Notes that this replica's acceptance of `slot` in the current view has become durable.
     pub(super) fn has_written(&mut self, slot: Slot) {
-        if self.early == Early::Writing && self.begun < slot {
+        if self.early == Early::Writing && self.carried_over < slot {
             self.early = Early::Allowed;
         }
     }
 
     /// After a restart, stops a primary from assigning if it may have sent early pre-prepares. It cannot tell
     /// who assigned the slots below a snapshot, so those count too.
-    pub(super) fn doubt_own_log(&mut self) {
+    pub(super) fn stop_assigning_after_restart(&mut self) {
         if self.may_be_early() && self.newest() != Slot::ZERO && !canary::on(Canary::EarlyGoesOn) {
             self.early = Early::Forgotten;
         }

@@ -24,9 +24,9 @@
 //!
 //! The protocol names a node by its *position*, from 1 to 63. A node's id `n` has the position
 //! `(n - 1) % 63 + 1`. A position that was vacant for an epoch can go to a higher id. At that boundary the
-//! sessions of the previous holder are removed, because a Byzantine one could have left an incarnation that
-//! makes every batch of its successor stale. Peers also forget the starts and log positions that they saw of
-//! it.
+//! deduplication sessions of the previous holder are removed, because a Byzantine one could have recorded an
+//! incarnation (the id of a run of its process) so high that every batch of its successor would count as
+//! stale. Peers also forget the previous holder's incarnations and log positions.
 //!
 //! Signatures by a replaced key are no longer accepted. Nodes re-sign their pending batches, and proofs
 //! against a rekeyed replica are dropped.
@@ -151,6 +151,8 @@ impl Pbft {
         let reconfig = ReconfigRequest::decode(batch.body.bytes());
         reconfig.is_some_and(|reconfig| self.fits(&reconfig).is_ok())
     }
+    /// Checks that a request can follow the current epoch, and that a new-view of its members would fit a log
+    /// record.
     fn fits(&self, reconfig: &ReconfigRequest) -> Result<(), ReconfigError> {
         let super::Options { window, checkpoint_every, .. } = self.options;
         let current = (self.epochs.number, self.member_set());
@@ -364,7 +366,7 @@ impl Pbft {
         self.changing.begin_epoch(now);
         self.falls_behind = false;
         self.pace.begin(now, self.members.len());
-        (self.begun, self.assigned, self.assigned_timestamp) = (vote.slot, vote.slot, self.stamp);
+        (self.carried_over, self.assigned, self.assigned_timestamp) = (vote.slot, vote.slot, self.stamp);
         if self.is_member() {
             self.order_pending();
             self.send_status(now, out);

@@ -1,6 +1,9 @@
 //! Proofs that a PBFT replica is faulty. A proof consists of contradictory signed statements, so anyone with
 //! the group's public keys can verify it.
 //!
+//! An *assignment* is the primary's choice of a value for a slot, in a pre-prepare. `Place::said` holds the
+//! primary's signed assignment of a slot, as it arrived at this replica.
+//!
 //! Prepares and commits carry only MACs, so contradictions among them prove nothing to others, and are only
 //! counted as faults. A correct replica never signs two contradictory statements, even across crashes. It
 //! logs each before sending it, or else sends nothing more in that view (`early_pre_prepare`).
@@ -166,6 +169,7 @@ fn clash(one: &SignedProposals, other: &SignedProposals) -> Option<Slot> {
 /// The known proofs and suspicions. One proof of each kind per replica is enough, so this stays small.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evidence {
+    /// The encoded proofs, by accused replica and kind.
     proofs: SortedMap<(NodeId, &'static str), Body>,
     proven_faulty: NodeSet,
     /// The primaries that have misbehaved towards this replica in a way that it cannot prove. They stay here
@@ -180,8 +184,8 @@ pub(super) struct Evidence {
     /// The peers that have been shown the primary's signed assignments in this view. Each is shown them only
     /// once.
     shown: NodeSet,
-    /// The peers that have shown this replica the primary's signed assignments in this view. Each is heard
-    /// only once.
+    /// The peers that have shown this replica the primary's signed assignments in this view. Only the first
+    /// such message of each peer is examined.
     heard: NodeSet,
     /// The kinds of proof that have been tried against the current primary. Each is tried once per view,
     /// because a primary could send endless messages that only look like proof.
@@ -270,7 +274,8 @@ impl Pbft {
         }
     }
 
-    /// Handles a primary's assignment of a second value to a slot of its view.
+    /// Handles a primary's assignment of a second value to a slot of its view. `said` is that assignment with
+    /// its signature, or empty if it is unsigned.
     pub(super) fn equivocated(&mut self, primary: NodeId, vote: Vote, said: &Body, out: &mut Outbox) {
         out.fault(primary, FaultKind::Equivocates { view: self.view, slot: vote.slot });
         let before = self.slots.get(vote.slot).map(|place| place.said.clone()).unwrap_or_default();
@@ -308,7 +313,7 @@ impl Pbft {
         let message = match &self.new_view {
             _ if !said.is_empty() => Message::Shown { proposals: said },
             // The new-view assigned this slot.
-            Some(new_view) if vote.slot <= self.begun => Message::NewView(new_view.clone()),
+            Some(new_view) if vote.slot <= self.carried_over => Message::NewView(new_view.clone()),
             _ => return,
         };
         self.evidence.shown.insert(to);
@@ -319,11 +324,13 @@ impl Pbft {
     /// Distrusts the primary after `f + 1` replicas have accepted a different value than it assigned here.
     /// One of them is correct, so the primary has equivocated.
     pub(super) fn on_conflicting_assignment(&mut self, vote: Vote, out: &mut Outbox) {
-        if self.begun < vote.slot && !self.is_primary() {
+        if self.carried_over < vote.slot && !self.is_primary() {
             self.distrust(self.primary(), FaultKind::Equivocates { view: self.view, slot: vote.slot }, out);
         }
     }
 
+    /// Handles a message with signed assignments. It is a backup's request for the primary's signature, that
+    /// signature itself, or a peer's copy of an assignment that may contradict the one received here.
     pub(super) fn on_shown(&mut self, now: Instant, from: NodeId, proposals: &Body, out: &mut Outbox) {
         let primary = self.primary();
         if !self.active || self.evidence.heard.contains(from) {
@@ -474,6 +481,7 @@ impl Pbft {
         !matches!(proof, Proof::NewView(_)) || self.is_of_this_epoch(proof)
     }
 
+    /// Whether the view or slot that a proof is about belongs to the current epoch.
     fn is_of_this_epoch(&self, proof: &Proof) -> bool {
         match proof.view() {
             Some(view) => view.epoch() == self.epochs.number,

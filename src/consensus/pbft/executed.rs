@@ -1,5 +1,5 @@
 //! A cache of the slots that this PBFT replica has executed, for lagging peers. It has the digests of recent
-//! slots, and the newest values.
+//! slots, and the newest values. A *value* is the entry that was decided for a slot.
 //!
 //! Older values remain in the log (`catch_up`) until a stable snapshot covers them. Their digests stay in
 //! memory for just as long, because the log may hold several values for a slot, and only the digest
@@ -63,6 +63,7 @@ impl ExecutedSlots {
             self.shed();
         }
     }
+    /// Drops the oldest cached value, but not its digest.
     fn shed(&mut self) {
         self.bytes -= self.entries.pop_front().map_or(0, |entry| entry.body.len());
     }

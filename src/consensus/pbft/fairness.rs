@@ -2,6 +2,9 @@
 //! fair share for each client" (Clement and others, "Making Byzantine Fault Tolerant Systems Tolerate
 //! Byzantine Faults", NSDI 2009, 4.3).
 //!
+//! A *turn* here is a slot that an origin has got and that counts for this comparison. `hears_within` is the
+//! time within which a correct primary receives and assigns a batch that a backup has relayed.
+//!
 //! A correct primary gives the waiting origins one slot each in rotation (`schedule`). So an origin is being
 //! skipped if the primary knows its batch, and it gets no slot while another origin gets several. Queue
 //! lengths and waiting times are not used, because an origin may show different batches to different
@@ -28,6 +31,7 @@ const APART: u32 = 4;
 /// When one origin got slots, by the arrival times of the pre-prepares.
 #[derive(Clone, Copy, Debug, Default)]
 struct Served {
+    /// When the origin last got a slot.
     last: Instant,
     /// The last slots that count as turns, oldest first.
     turns: [Instant; TURNS],
@@ -50,9 +54,9 @@ impl Turns {
             served.turns[TURNS - 1] = at;
         }
     }
-    /// Whether `node` has got no slot while another origin got several. The primary must have received the
-    /// batch of `node` within `hears_within` of `relayed_at`.
-    pub fn pass_over(&self, node: NodeId, relayed_at: Instant, hears_within: Duration) -> bool {
+    /// Whether `node` has got no slot while another origin got several. A backup relayed the batch of `node`
+    /// at `relayed_at`, so the primary has had it since `hears_within` later.
+    pub fn is_skipping(&self, node: NodeId, relayed_at: Instant, hears_within: Duration) -> bool {
         let last = self.served.get(&node).map_or(Instant::ZERO, |served| served.last);
         let since = relayed_at.max(last).after(hears_within);
         let is_other = |other: NodeId| other != node && other != NOBODY;
@@ -74,7 +78,7 @@ mod tests {
             now = now.after(Duration::from_millis(pause_ms));
             turns.serve(now, NodeId(*node), Some(now), WITHIN);
         }
-        turns.pass_over(VICTIM, Instant::ZERO, WITHIN)
+        turns.is_skipping(VICTIM, Instant::ZERO, WITHIN)
     }
 
     #[test]
@@ -92,10 +96,10 @@ mod tests {
     fn slots_without_a_pre_prepare_here_do_not_count_as_turns() {
         let (mut turns, later) = (Turns::default(), |ms| Instant::ZERO.after(Duration::from_millis(ms)));
         (0..99).for_each(|ms| turns.serve(later(ms), NodeId(2), None, WITHIN));
-        assert!(!turns.pass_over(VICTIM, Instant::ZERO, WITHIN));
+        assert!(!turns.is_skipping(VICTIM, Instant::ZERO, WITHIN));
         (99..120).for_each(|ms| turns.serve(later(ms), NodeId(2), Some(later(ms)), WITHIN));
-        assert!(turns.pass_over(VICTIM, Instant::ZERO, WITHIN));
+        assert!(turns.is_skipping(VICTIM, Instant::ZERO, WITHIN));
         turns.serve(later(120), VICTIM, None, WITHIN);
-        assert!(!turns.pass_over(VICTIM, Instant::ZERO, WITHIN), "its turn has come");
+        assert!(!turns.is_skipping(VICTIM, Instant::ZERO, WITHIN), "its turn has come");
     }
 }

@@ -2,9 +2,12 @@
 //! each replica's write before it (Golan Gueta and others, "SBFT", DSN 2019, V; the idea is older: Kotla and
 //! others, "Zyzzyva", SOSP 2007).
 //!
+//! A *value* is the entry that is proposed for a slot, and a `Place` holds the agreement state of one slot. A
+//! replica *waits in vain* if it holds back its commit and the remaining prepares do not arrive in time.
+//!
 //! It is safe because the primary of a later view hears from a quorum, which includes at least `f + 1`
-//! correct replicas. Each of them reports in Q that it accepted this value last (`new_view`). So no other
-//! value can be chosen, just as if a quorum had committed it.
+//! correct replicas. Each of them reports in its view-change that it accepted this value last (the paper's
+//! set Q; see `new_view`). So no other value can be chosen, just as if a quorum had committed it.
 //!
 //! One silent or slow replica ends the fast path, so waiting for it must be cheap. A replica holds back its
 //! commit only if all replicas have recently voted in time. It waits no longer than a round of votes takes,
@@ -33,7 +36,7 @@ use std::time::Duration;
 /// The limit on `Fast::needed`, the number of slots that all replicas must accept in time before this replica
 /// waits again. That number starts at one, and doubles after each wait in vain.
 const STREAK_MAX: u32 = 8;
-/// `Fast::needed` is halved after this many times as many unanimous slots in a row.
+/// `Fast::needed` is halved once the streak of unanimous slots is this many times as long as `needed`.
 const FORGIVEN_AFTER: u32 = 8;
 /// The minimum time for which a commit is held back. It also applies until the commit round has been
 /// measured.
@@ -48,6 +51,7 @@ pub(super) struct Fast {
     /// such slots are needed to wait again.
     streak: u32,
     needed: u32,
+    /// Whether all replicas had accepted the last decided slot by its decision.
     was_by_all: bool,
     /// The number of slots decided on the fast path.
     pub count: u64,
@@ -99,8 +103,9 @@ impl Fast {
         if let Some((_, since)) = self.measured.take_if(|(measured, _)| *measured == slot) {
             self.round.sample(now.since(since));
         }
-        // Another replica's wait may have expired first, so that it now commits at once. Waiting for its
-        // commit would put the two replicas' writes in sequence.
+        // A slot that was not unanimous stops the waiting until the next unanimous one. Another replica's
+        // wait may have expired first, so that it now commits at once. Waiting for its commit would put the
+        // two replicas' writes in sequence.
         self.was_by_all = by_all;
         self.streak = if by_all { self.streak.saturating_add(1) } else { self.streak.min(self.needed - 1) };
         if FORGIVEN_AFTER * self.needed <= self.streak && 1 < self.needed {
@@ -123,7 +128,7 @@ impl Pbft {
     /// because a lagging primary may not have accepted them itself.
     pub(super) fn may_be_fast(&self, slot: Slot) -> bool {
         let is_open = |place: &Place| place.committed.is_none() && !self.needs_commits(place);
-        self.options.fast_path && self.begun < slot && self.slots.get(slot).is_some_and(is_open)
+        self.options.fast_path && self.carried_over < slot && self.slots.get(slot).is_some_and(is_open)
     }
     /// Whether the slot must take the commit round. If votes are collected, the collector chooses the path.
     /// Once it has asked for commits, it owes every replica a quorum of them. So a backup must still commit

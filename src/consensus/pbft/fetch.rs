@@ -1,7 +1,9 @@
-//! Fetches values whose digests are known, and serves such requests.
+//! Fetches PBFT values (the entries proposed for slots) whose digests are known, and serves such requests.
 //!
-//! The first missing values are requested from the next peer in rotation. Later ones are spread over the peers that have answered, each
-//! within its window. Nothing here times out: after a stall `catch_up` asks another peer, and a source that is overtaken loses its requests.
+//! The first missing values are requested from the next peer in rotation. Later ones are spread over the
+//! peers that have answered, the *sources*, each within its window of open requests. Nothing here times out:
+//! after a stall `catch_up` asks another peer. A source is *overtaken* if this replica executes a slot that
+//! the source still owes, and its requests are then dropped.
 
 use super::Pbft;
 use super::catch_up::ANSWER_MAX;
@@ -19,6 +21,7 @@ const OPEN_MAX: usize = 128;
 /// How long a source gets no pipelined requests after it has left one unanswered, which costs a stall.
 const PENALTY: Duration = Duration::from_secs(4);
 
+/// An open request for the values up to the slot `last`.
 #[derive(Clone, Debug)]
 struct Request {
     source: NodeId,
@@ -28,17 +31,19 @@ struct Request {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Fetches {
-    /// By first slot. Their ranges do not overlap.
+    /// The open requests, by first slot. Their ranges do not overlap.
     open: SortedMap<Slot, Request>,
     sources: SortedMap<NodeId, Window>,
     /// The sources that were overtaken, with the value that each still owes and since when.
     overdue: SortedMap<NodeId, (Slot, Instant)>,
     /// The mean size of the values in the last answer.
     value_bytes: usize,
+    /// The peers' requests that wait while the log is being read for the same peer.
     pub backlog: Backlog<Vec<Vote>>,
 }
 
 impl Fetches {
+    /// Returns the open request that includes `slot`, with its first slot.
     fn covering(&self, slot: Slot) -> Option<(&Slot, &Request)> {
         self.open.range(..=slot).next_back().filter(|(_, request)| slot <= request.last)
     }
@@ -134,6 +139,7 @@ impl Pbft {
         }
     }
 
+    /// Answers a peer's request for values: with those in memory, or else by reading the log.
     pub(super) fn on_want(&mut self, from: NodeId, votes: Vec<Vote>, out: &mut Outbox) {
         let (mut entries, mut given, mut stored, mut bytes) =
             (Vec::<Entry>::new(), Vec::new(), Vec::new(), 0);
@@ -195,6 +201,8 @@ impl Pbft {
         }
     }
 
+    /// Stores the values of an answer that are still needed, accepts and executes what they allow, and asks
+    /// for more.
     pub(super) fn on_have(&mut self, now: Instant, from: NodeId, entries: Vec<Entry>, out: &mut Outbox) {
         let (mut learned, before) = (false, self.executed);
         let is_answer = self.fetches.close(now, from, &entries);

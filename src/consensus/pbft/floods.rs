@@ -2,11 +2,11 @@
 //! its messages are not even received (Clement and others, "Making Byzantine Fault Tolerant Systems Tolerate
 //! Byzantine Faults", NSDI 2009, 5.2).
 //!
-//! Aardvark counts all messages. Here only *useless* messages count, which neither change the state nor get
-//! an answer, because a correct replica may have much more to send than others. Correct replicas also send
-//! useless messages when the group is in trouble, but all at similar rates. So a flood is a large number of
-//! useless messages, and many times more than all but `f` members send. A block proves nothing and is short,
-//! because it may hit a correct replica that a Byzantine primary has misled.
+//! That paper's protocol, Aardvark, counts all messages. Here only *useless* messages count, which neither
+//! change the state nor get an answer, because a correct replica may have much more to send than others.
+//! Correct replicas also send useless messages when the group is in trouble, but all at similar rates. So a
+//! flood is a large number of useless messages, and many times more than all but `f` members send. A block
+//! proves nothing and is short, because it may hit a correct replica that a Byzantine primary has misled.
 //!
 //! A replica complains about a primary that it has recently blocked, even before that primary's view has
 //! begun. Otherwise it would wait for up to `f` such primaries in a row, with a timeout that doubles each
@@ -67,6 +67,8 @@ struct Account {
 }
 
 impl Account {
+    /// Records that a message has arrived. After a silence, excuses the useless messages that may have been
+    /// queued meanwhile.
     fn hear(&mut self, now: Instant, executed: Slot) {
         let spans = match self.heard.replace(now).map(|at| at.max(self.blocked_until)) {
             Some(before) if before.after(SPAN) <= now => now.since(before).as_secs() / SPAN.as_secs(),
@@ -82,6 +84,7 @@ impl Account {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Floods {
     accounts: SortedMap<NodeId, Account>,
+    /// When the current period began.
     since: Instant,
     /// An extra allowance for each peer, for answers to this replica's requests.
     asked: usize,
@@ -100,6 +103,7 @@ impl Floods {
         self.renew(now);
         self.asked += requests * WEIGHT_MAX;
     }
+    /// Begins a new period if the current one has ended.
     fn renew(&mut self, now: Instant) {
         if SPAN <= now.since(self.since) {
             (self.since, self.asked) = (now, self.asked / 2);
@@ -148,6 +152,7 @@ fn reach(message: &Message, own: View) -> Option<(usize, View, Slot)> {
     Some((usize::from(phase == Phase::Commit), *view, votes.last()?.slot))
 }
 
+/// Returns how many times a useless message counts, by its size.
 fn weight(message: &Message) -> usize {
     let of_entry = |entry: &Entry| size_of::<Entry>() + entry.body.len();
     let bytes = match message {

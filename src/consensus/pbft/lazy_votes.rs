@@ -3,6 +3,9 @@
 //! These must learn at once that all replicas have accepted the slot. The others get the votes together with
 //! later ones or after a short delay, and so execute and reply to several slots at a time.
 //!
+//! A *turn* is one batch of inputs. The *fast path* decides a slot as soon as all replicas have accepted it
+//! (`fast`). A `Place` holds the agreement state of one slot.
+//!
 //! Deferral may delay only that client. So a replica that is sent a vote is also sent all earlier ones, and
 //! all votes go out as soon as another client's batch is in flight. Deferral lasts only while the fast path
 //! holds: any commit or late replica ends it.
@@ -30,7 +33,7 @@ const VOTES_MAX: usize = 32;
 /// The primary's timestamps are divided into periods of this many milliseconds, and the first vote of each
 /// period flushes the deferred votes. So all backups flush at the same slot, the receivers wake only once,
 /// and no timer has to fire.
-const BEAT_MS: u64 = 4;
+const PERIOD_MS: u64 = 4;
 
 /// The votes that some replicas have not been sent yet.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +43,7 @@ pub(super) struct DeferredVotes {
     sent_to: NodeSet,
     /// While collector: the deferred certificates of unanimous slots, with their receivers.
     unsent: Vec<(NodeId, Collected)>,
+    /// When the deferral began.
     since: Instant,
     /// The highest slot for which a commit has arrived. It saves searching for commits after each turn.
     pub committed: Slot,
@@ -121,21 +125,23 @@ impl Pbft {
     /// Whether all deferred votes must now be sent to all peers, together with `votes`, which may be empty.
     fn ends_deferral(&self, now: Instant, votes: &[Vote]) -> bool {
         let missed = &self.deferred.votes;
-        let spans_beats = |(first, last)| self.beat_of(first) != self.beat_of(last);
+        let spans_periods = |(first, last)| self.period_of(first) != self.period_of(last);
         self.deferred.deadline().is_some_and(|at| at <= now)
-            || missed.first().zip(votes.last()).is_some_and(spans_beats)
+            || missed.first().zip(votes.last()).is_some_and(spans_periods)
             || VOTES_MAX < missed.len() + votes.len()
             || !self.pending_output.commits.is_empty()
             || self.collects_votes()
             || !(self.options.defers_votes && self.is_fast())
             || missed.iter().any(|vote| self.is_being_committed(vote))
     }
+    /// Whether a commit for this vote has arrived, which shows that the slot has left the fast path.
     fn is_being_committed(&self, vote: &Vote) -> bool {
         let has_commit = |place: &Place| place.commits.count(vote.digest) != 0;
         vote.slot <= self.deferred.committed && self.slots.get(vote.slot).is_some_and(has_commit)
     }
-    fn beat_of(&self, vote: &Vote) -> Option<u64> {
-        Some(self.slots.get(vote.slot)?.value(vote.digest)?.entry.stamp.0 / BEAT_MS)
+    /// Returns the period of `PERIOD_MS` in which the timestamp of the vote's value lies.
+    fn period_of(&self, vote: &Vote) -> Option<u64> {
+        Some(self.slots.get(vote.slot)?.value(vote.digest)?.entry.stamp.0 / PERIOD_MS)
     }
 
     /// The replicas to which the collector must forward these votes at once. That is all of them, unless the
@@ -163,18 +169,18 @@ impl Pbft {
     fn awaited(&self, votes: &[Vote], all: NodeSet) -> NodeSet {
         let mut to = NodeSet::default();
         for vote in votes {
-            let place = self.slots.get(vote.slot).filter(|_| self.begun < vote.slot);
+            let place = self.slots.get(vote.slot).filter(|_| self.carried_over < vote.slot);
             let awaited = place.map_or(NodeSet::default(), Place::awaited);
             if awaited.is_empty() {
                 return all;
             }
             to.extend(awaited.iter());
         }
-        if self.serves_one() { NodeSet(to.0 & all.0) } else { all }
+        if self.has_single_client() { NodeSet(to.0 & all.0) } else { all }
     }
-    /// Whether all batches in flight are from one client. A doubt or a missing value that one client causes
-    /// must not delay any other.
-    fn serves_one(&self) -> bool {
+    /// Whether all batches in flight are from one client. Only then may votes be deferred, because a slot
+    /// that one client has stalled, with invalid MACs or a missing value, must not delay any other client.
+    fn has_single_client(&self) -> bool {
         let assigned =
             |place: &Place| place.assigned.and_then(|digest| Some(place.value(digest)?.entry.origin));
         let mut origins = self.slots.above(self.executed).filter_map(|(_, place)| assigned(place));

@@ -8,7 +8,9 @@
 //! A *slot* is the paper's sequence number. An *epoch* is a period with one membership. The *origin* of a
 //! batch is the node or client that submitted it. A *native client* speaks this protocol directly and
 //! compares the replicas' replies. The *store* is the state machine, which applies executed entries
-//! asynchronously. A *ticket* numbers a log record, so that a message can wait until the record is durable.
+//! asynchronously. A *ticket* numbers a log record, so that a message can wait until the record is durable. A
+//! *turn* is one batch of inputs, which ends with `settle`. A *value* is the entry that is proposed for a
+//! slot, and a `Place` holds the agreement state of one slot.
 //!
 //! # Modules
 //! - `registered`: the entry in the protocol registry. `settings`: derives the options from the
@@ -145,6 +147,7 @@ pub struct Pbft {
     cluster: ClusterId,
     group: GroupId,
     me: NodeId,
+    /// This node's incarnation, which identifies the current run of its process.
     boot: u64,
     /// The members of the current epoch, in ascending order. The primary of view number `v` is at index
     /// `(v + leader_offset) mod n`.
@@ -165,6 +168,7 @@ pub struct Pbft {
     executed: Slot,
     /// The timestamp of the entry at `executed`.
     stamp: Stamp,
+    /// The recently executed slots, for peers that lag.
     past: ExecutedSlots,
     delivery: Delivery,
     /// The running disk reads of values that have left memory. Each has the peer that it serves, or this
@@ -176,8 +180,9 @@ pub struct Pbft {
     /// the first turn.
     replayed: Option<VecDeque<(Digest, Entry)>>,
 
-    /// The last slot that the current view's new-view assigned.
-    begun: Slot,
+    /// The last slot that the current view's new-view has carried over from earlier views. The primary
+    /// assigns the slots above it.
+    carried_over: Slot,
     /// The new-view's assignments have been accepted up to this slot, which is at most the high watermark.
     bound: Slot,
     /// While primary: the last slot assigned.
@@ -188,10 +193,13 @@ pub struct Pbft {
     schedule: Schedule,
     /// While primary: the assigned slots are taking long to be decided.
     is_slow: bool,
+    /// Whether the primary may send pre-prepares before they are durable.
     early: Early,
     pending_output: PendingOutput,
     signing: Signing,
+    /// The state of routing votes through the primary.
     collecting: Collecting,
+    /// The state of the fast path.
     fast: Fast,
     deferred: DeferredVotes,
     /// This replica's own votes whose records are not yet durable. Invariant: the tickets ascend.
@@ -201,6 +209,7 @@ pub struct Pbft {
     client_macs: ClientMacs,
     checkpoints: Checkpoints,
     changing: ViewChangeState,
+    /// The measurements of the primary's speed.
     pace: Pace,
     /// A peer reports executed slots that this replica cannot learn in the current view.
     falls_behind: bool,
@@ -224,9 +233,11 @@ pub struct Pbft {
     log_time: timestamps::LogTime,
     /// When this replica began its graceful shutdown in this view.
     draining: Option<Instant>,
-    /// How much space the log has, and when this replica last gave up being primary for lack of space.
+    /// How much space the log has.
     log_space: LogSpace,
-    passed_on_at: Option<Instant>,
+    /// When this replica last resigned as primary. A lack of log space makes it resign only once per
+    /// `request_timeout_max`.
+    resigned_at: Option<Instant>,
     /// When this replica last gave up being primary at an operator's request.
     handed_over_at: Option<Instant>,
     /// Votes for future views. Only a canary (a deliberate bug, for tests) keeps any.
@@ -335,12 +346,21 @@ impl Protocol for Pbft {
 impl Pbft {
     /// The earliest timer other than that of the status message.
     fn work_deadline(&self) -> Option<Instant> {
-        let hope = self.changing.grace_until.filter(|_| self.primary() == self.me);
+        let grace_deadline = self.changing.grace_until.filter(|_| self.primary() == self.me);
         let changing = self.changing.deadline;
-        let (held, show, signs) = (self.fast.deadline(), self.show_at(), self.signs_at());
+        let (held, show, signs) = (self.fast.deadline(), self.share_at(), self.signs_at());
         let (deferred, round) = (self.deferred.deadline(), self.schedule.rounds.deadline());
-        let all =
-            [self.late_at(), self.primary_timeout_at(), changing, hope, held, deferred, show, signs, round];
+        let all = [
+            self.late_at(),
+            self.primary_timeout_at(),
+            changing,
+            grace_deadline,
+            held,
+            deferred,
+            show,
+            signs,
+            round,
+        ];
         all.into_iter().flatten().min()
     }
 
@@ -463,7 +483,8 @@ impl Pbft {
                 self.check_checkpoint_votes(vote.slot, out);
                 self.send_epoch_vote(vote, out);
             }
-            // The replica has left that view in the meantime. The vote remains in P and Q.
+            // The replica has left that view in the meantime. Its view-changes still report the vote, in the
+            // paper's sets P and Q.
             OwnVote::Accepted { .. } | OwnVote::Prepared { .. } => (),
         }
     }
@@ -479,8 +500,8 @@ impl Pbft {
             self.changing.grace_until = None;
             self.try_begin(now, None, out);
         }
-        if self.show_at().is_some_and(|at| at <= now) {
-            self.show_requests(now, out);
+        if self.share_at().is_some_and(|at| at <= now) {
+            self.share_overdue_requests(now, out);
         }
         if self.peers.status_at() <= now {
             self.check_performance(now);

@@ -1,6 +1,9 @@
 //! Chooses the checkpoint and values with which a new PBFT view starts. This is the decision procedure of
 //! Castro and Liskov (TOCS 2002, figure 4), a pure function of the view-change messages.
 //!
+//! A view-change lists the values that prepared at its sender (the paper's set P) and those that the sender
+//! accepted (Q). A1, A2 and B are the conditions of figure 4.
+//!
 //! The new primary runs it to see whether the view can begin, and every backup repeats it on the same
 //! view-changes. Prepares are not signed, so a claim that a value was prepared proves nothing by itself. It
 //! counts only if a quorum does not contradict it (A1), and if `f + 1` replicas, and so a correct one,
@@ -20,7 +23,7 @@
 //! The starting checkpoint is not automatically stable. Possibly only one correct replica has reached it. The
 //! low watermark rises to it only if `f + 1` view-changes show that their senders have garbage-collected the
 //! slots below, which a correct replica does only for a stable checkpoint. So a prepared value stays in P and
-//! Q until a quorum has passed it (canary `pbft-start-is-stable`).
+//! Q until a quorum has passed it (tests inject the opposite as the canary bug `pbft-start-is-stable`).
 
 use crate::bft::Quorum;
 use quorate_core::base::canary::{self, Canary};
@@ -62,14 +65,15 @@ pub(crate) fn is_certified(checkpoint: Slot, changes: &[&Change], quorum: Quorum
     quorum.weak() <= beyond || canary::on(Canary::StartIsStable)
 }
 
-/// What a view that starts from `checkpoint` assigns.
+/// Returns the values of a view that starts from `checkpoint`, or `None` if the view-changes leave a slot
+/// undetermined.
 fn above(checkpoint: Vote, changes: &[&Change], quorum: Quorum, window: u64) -> Option<Choice> {
     let high = checkpoint.slot.0.saturating_add(window);
     let claims = changes.iter().flat_map(|change| &change.prepared);
     let within = |slot: &u64| checkpoint.slot.0 < *slot && *slot <= high;
     let accepted = changes.iter().flat_map(|change| &change.accepted).map(|accepted| accepted.vote.slot.0);
-    let said = claims.map(|prepared| prepared.vote.slot.0).chain(accepted);
-    let last = said.filter(within).max().unwrap_or(checkpoint.slot.0);
+    let reported = claims.map(|prepared| prepared.vote.slot.0).chain(accepted);
+    let last = reported.filter(within).max().unwrap_or(checkpoint.slot.0);
     let mut values = Vec::new();
     for slot in (checkpoint.slot.0 + 1..=last).map(Slot) {
         values.push(Vote { slot, digest: value(changes, quorum, slot)? });
@@ -159,10 +163,11 @@ fn accepted_last(changes: &[&Change], quorum: Quorum, slot: Slot) -> Option<(Vie
     if canary::on(Canary::FastForgotten) || canary::on(Canary::OlderPreparedWins) {
         return None;
     }
-    let said = changes.iter().flat_map(|change| change.accepted_at(slot));
-    let mut said: Vec<(Digest, Reverse<View>)> = said.map(|a| (a.vote.digest, Reverse(a.view))).collect();
-    said.arrange();
-    let of_value = said.chunk_by(|one, next| one.0 == next.0);
+    let reported = changes.iter().flat_map(|change| change.accepted_at(slot));
+    let mut reported: Vec<(Digest, Reverse<View>)> =
+        reported.map(|a| (a.vote.digest, Reverse(a.view))).collect();
+    reported.arrange();
+    let of_value = reported.chunk_by(|one, next| one.0 == next.0);
     let attested = of_value.filter_map(|same| same.get(quorum.weak() - 1));
     attested.map(|(digest, Reverse(view))| (*view, *digest)).max()
 }
@@ -327,7 +332,7 @@ mod tests {
         let all = [1, 2, 3, 4].map(|slot| (slot, 5, 1));
         let false_votes = [1, 2, 3, 4].map(|slot| (slot, 9, 1));
         let [mut ahead, one, other, mut forged] = [(1, all), (2, all), (3, all), (4, false_votes)]
-            .map(|(node, said)| change(node, 0, &said, &said));
+            .map(|(node, reported)| change(node, 0, &reported, &reported));
         ahead.checkpoints.push(vote(4, 4));
         forged.checkpoints.push(vote(4, 4));
         let mut changes = vec![ahead, one, forged];

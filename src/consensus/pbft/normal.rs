@@ -1,7 +1,9 @@
 //! PBFT's normal case: pre-prepare, prepare, commit and execution (TOCS 2002, 4.3).
 //!
-//! A *slot* is the paper's sequence number. The *origin* of a batch is the node or client that submitted it.
-//! Each of a replica's own votes is logged first, and is sent and counted only once it is durable.
+//! A *slot* is the paper's sequence number, and a `Place` holds its agreement state. A *value* is the entry
+//! that the primary *assigns* to a slot in a pre-prepare, and a backup *accepts* it by logging it and sending
+//! a prepare. The *origin* of a batch is the node or client that submitted it. Each of a replica's own votes
+//! is logged first, and is sent and counted only once it is durable.
 
 use super::slots::{Counted, OPEN_OF_BACKUP};
 use super::{Admitted, NUMBER_MAX, OwnVote, Pbft, READ_LANE};
@@ -43,7 +45,7 @@ impl Pbft {
         // A batch without commands or origin only carries a timestamp.
         let is_authentic = batch == Batch::default() || is_mac_only || self.is_authentic(&batch);
         if !is_authentic && !canary::on(Canary::ProposeUnchecked) {
-            // No other replica would accept this batch, so it gets no slot and starts no timer (B11).
+            // No other replica would accept this batch, so it gets no slot and starts no timer (hazard B11).
             self.requests.forged(now, batch.origin.node, batch.origin.node);
             report_bad_request(self.group, batch.origin.node, out);
             return Err(RefusalKind::Void);
@@ -57,7 +59,8 @@ impl Pbft {
         if !is_empty && self.log_space == LogSpace::None {
             return Err(RefusalKind::Overloaded);
         }
-        // So `f` Byzantine origins that fill their shares still leave a full share for the others.
+        // Each origin's share is `1 / (f + 1)` of the limit, so `f` Byzantine origins that fill their shares
+        // still leave a full share for the others.
         let bytes_max = self.in_flight_bytes_max() / self.quorum.weak();
         self.requests.admit(&batch, (self.options.origin_batches_max, bytes_max))?;
         if self.is_over_byte_budget(&batch) {
@@ -73,8 +76,9 @@ impl Pbft {
         self.assigned.max(self.executed).max(self.slots.base())
     }
 
-    /// An origin may get another slot only if its last slot is at most the returned one. `None` means that no
-    /// origin may, because the log is full.
+    /// Limits each origin to one slot at a time while some origin has more batches in flight than a correct
+    /// one would. An origin may get another slot only if its last slot is at most the returned one. `None`
+    /// means that no origin may, because the log is full.
     fn newest_max(&self) -> Option<Slot> {
         let newest_max = if self.requests.has_no_greedy_origin() {
             Slot(u64::MAX)
@@ -85,7 +89,7 @@ impl Pbft {
     }
 
     /// Assigns the next slot to the next scheduled batch, if the window allows: "the primary does not assign
-    /// beyond H".
+    /// beyond H", the high watermark.
     fn next_proposal(&mut self, newest_max: Option<Slot>) -> Option<Proposal> {
         let slot = self.newest().next();
         // If the slot was decided without this primary, a later view has decided it.
@@ -144,7 +148,8 @@ impl Pbft {
             return;
         }
         let newest_max = self.newest_max();
-        // The second bound keeps the wait well below the one at which backups complain (`performance`).
+        // The primary may hold batches back briefly to assign them together (`rounds`). The second bound
+        // keeps that wait well below the one at which backups complain (`performance`).
         let hold_max = (3 * self.peers.slots_take()).min(self.changing.timeout.span() / 8);
         while let Some(proposal) = self.next_proposal(newest_max) {
             let Entry { origin, body, .. } = &proposal.entry;
@@ -193,7 +198,8 @@ impl Pbft {
         })
     }
 
-    /// "A backup accepts the pre-prepare message provided ..." (4.3).
+    /// Handles a pre-prepare, under the conditions of 4.3 ("A backup accepts the pre-prepare message provided
+    /// ...").
     pub(super) fn on_pre_prepare(
         &mut self,
         now: Instant,
@@ -211,7 +217,7 @@ impl Pbft {
             return;
         }
         // "it is in view v". Messages of a later view are requested again once that view has begun here
-        // (B18).
+        // (hazard B18).
         if view != self.view || !self.active {
             return;
         }
@@ -237,6 +243,9 @@ impl Pbft {
         }
     }
 
+    /// Handles one proposal of a pre-prepare: checks it against the window, an earlier assignment and the
+    /// memory limit, and validates it. `said` is the primary's signed assignment, kept as evidence, or empty
+    /// if it is unsigned.
     fn on_proposal(
         &mut self,
         now: Instant,
@@ -282,7 +291,8 @@ impl Pbft {
         self.assign_proposal(now, from, vote, proposal, said, out);
     }
 
-    /// Assigns a valid proposal to its slot, unless that is committed otherwise.
+    /// Assigns a valid proposal to its slot and accepts it, unless another value is decided there. A batch
+    /// without a valid MAC for this replica is stored but not accepted yet.
     #[inline]
     fn assign_proposal(
         &mut self,
@@ -302,7 +312,7 @@ impl Pbft {
         }
         // The new-view assigned another value here, which later views have overruled. Voting for this one too
         // would be an equivocation.
-        if place.committed.is_some() && vote.slot <= self.begun {
+        if place.committed.is_some() && vote.slot <= self.carried_over {
             return;
         }
         place.assigned = Some(vote.digest);
@@ -331,7 +341,7 @@ impl Pbft {
         slot <= self.executed.next() || self.slots.bytes() + bytes <= most
     }
 
-    /// Checks that a proposal is well-formed and authentic (B17), and that its timestamp is plausible.
+    /// Checks that a proposal is well-formed and authentic (hazard B17), and that its timestamp is plausible.
     fn validate_proposal(&self, proposal: &Proposal) -> Result<(), FaultKind> {
         let entry = &proposal.entry;
         if entry.term != Term::ZERO {
@@ -411,7 +421,7 @@ impl Pbft {
     /// Whether the primary has accepted its own assignment of `slot`. The new-view may assign slots above the
     /// primary's own high watermark. Those need a quorum of backups, or the next view.
     pub(super) fn primary_accepts(&self, slot: Slot) -> bool {
-        if self.begun < slot {
+        if self.carried_over < slot {
             return true;
         }
         let mut changes = self.new_view.iter().flat_map(|new_view| &new_view.changes);
@@ -421,7 +431,7 @@ impl Pbft {
 
     /// Whether the new-view counts as the primary's prepare for this slot.
     pub(super) fn is_new_view_a_prepare(&self, slot: Slot) -> bool {
-        self.slots.base() < slot && slot <= self.begun && self.primary_accepts(slot)
+        self.slots.base() < slot && slot <= self.carried_over && self.primary_accepts(slot)
     }
 
     /// Counts votes that came directly from their voter.
@@ -479,14 +489,16 @@ impl Pbft {
         self.check_prepared(now, vote.slot, out);
     }
 
-    /// Drops the votes of a view that has not begun here. They are requested again once it has (B18).
+    /// Drops the votes of a view that has not begun here. They are requested again once it has (hazard B18).
     fn ahead(&mut self, view: View, votes: &[Vote]) {
         if canary::on(Canary::KeepFutureViews) && self.view < view {
             self.ahead.extend_from_slice(votes);
         }
     }
 
-    /// "prepared(m, v, n, i) is true iff the log has the request, a pre-prepare for it, and 2f prepares that match it" (4.3).
+    /// Checks whether the slot is prepared: "prepared(m, v, n, i) is true iff the log has the request, a
+    /// pre-prepare for it, and 2f prepares that match it" (4.3). If so, decides it on the fast path, waits
+    /// for that path, or sends a commit.
     pub(super) fn check_prepared(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
         let (view, strong, again) = (self.view, self.quorum.strong(), canary::on(Canary::PrimaryPreparesToo));
         let all = if canary::on(Canary::FastQuorum) { strong } else { self.members.len() };
@@ -594,20 +606,23 @@ impl Pbft {
         known.map_or_else(null, |proposal| proposal.entry.clone())
     }
 
+    /// Executes the next slot: updates the timers and the fairness and speed measurements, answers the reads
+    /// that it orders, queues it for the store, and caches it for peers.
     pub(super) fn execute_one(&mut self, now: Instant, digest: Digest, entry: Entry, out: &mut Outbox) {
         assert_eq!(entry.slot, self.executed.next());
         self.executed = entry.slot;
         self.stamp = self.stamp.max(entry.stamp);
         let place = self.slots.get(entry.slot);
         let accepted = place.filter(|place| place.accepted).map(|place| place.since);
-        let turn = accepted.filter(|_| self.begun < entry.slot && place.is_some_and(|place| place.is_turn));
+        let turn =
+            accepted.filter(|_| self.carried_over < entry.slot && place.is_some_and(|place| place.is_turn));
         let is_shed = place.is_some_and(|place| place.is_shed(digest));
         let shed_bytes = place.map_or(0, |place| place.shed_bytes);
         self.checkpoints.bytes += entry.body.len().max(shed_bytes) as u64;
         self.checkpoints.is_snapshot_due |= compaction::wants_snapshot(&entry);
         self.slots.pass(entry.slot);
         self.peers.progressed(now, accepted);
-        if let Some(accepted) = accepted.filter(|_| self.begun < entry.slot) {
+        if let Some(accepted) = accepted.filter(|_| self.carried_over < entry.slot) {
             self.watch_time(now, accepted);
         }
         if !self.active {

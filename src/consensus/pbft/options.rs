@@ -1,4 +1,5 @@
-//! The tuning options of a PBFT group, with the cost of each.
+//! The tuning options of a PBFT group, with the cost of each. A *value* is the entry that the primary
+//! *assigns* to a slot, and its *body* holds the commands.
 //!
 //! Memory is bounded in bytes as well as slots, because a window could otherwise hold 2,048 values of 1 MiB.
 //!
@@ -60,7 +61,7 @@ pub struct Options {
     pub note_pause: Duration,
     /// How far a primary's timestamp may be ahead of the local wall clock, in milliseconds.
     pub clock_skew_max_ms: u64,
-    /// See `Entry::memory_mib_max`. Equal at all replicas.
+    /// The memory limit in MiB that the primary puts into each entry; 0 for none. Equal at all replicas.
     pub memory_mib_max: u32,
     /// The primary signs its assignments, so that assigning two values to a slot leaves proof. Costs the
     /// primary one signature per `sign_pause` or per message. Backups verify only samples, and assignments

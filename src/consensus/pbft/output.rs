@@ -44,7 +44,7 @@ impl PendingOutput {
 }
 
 impl Pbft {
-    /// Logs a record, and returns the ticket for which dependent messages must wait.
+    /// Logs a record, and returns its ticket (sequence number), for which dependent messages must wait.
     pub(super) fn note(&mut self, note: Note, out: &mut Outbox) -> Ticket {
         self.write_late(out);
         out.append(Record::Pbft { group: self.group, note })

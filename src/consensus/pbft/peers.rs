@@ -23,6 +23,7 @@ const SKIP_INTERVALS: u32 = 64;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PeerStatus {
     pub view: View,
+    /// Whether the peer's view has begun.
     pub active: bool,
     pub stable: Slot,
     pub executed: Slot,
@@ -117,6 +118,7 @@ const BELIEVED_TIMES: u32 = 2;
 #[derive(Clone, Debug)]
 pub(super) struct Peers {
     statuses: SortedMap<NodeId, PeerStatus>,
+    /// When each peer was last answered.
     answered: SortedMap<NodeId, Instant>,
     /// For each peer, the last slot of an answer that was truncated, and whether the peer has asked for the
     /// rest.
@@ -146,7 +148,8 @@ pub(super) struct Peers {
     latency: Latency,
     /// How long a stall may now last before a status is sent. It doubles up to the status interval.
     pause: Duration,
-    /// The executed slot after which the primary last left this replica out.
+    /// The executed slot at which this replica last found that the primary had sent it no pre-prepare for the
+    /// next slot.
     left_out: Option<Slot>,
     /// For each peer, the executed slot that it claimed when a view was left because of its claim, and how
     /// often that has happened. The claim may have been false.
@@ -308,9 +311,9 @@ impl Peers {
     }
     /// The highest slot that at least one correct replica reports as stable. `weak` is `f + 1`.
     pub fn attested_stable(&self, weak: usize) -> Slot {
-        let mut said: Vec<Slot> = self.statuses.values().map(|status| status.stable).collect();
-        said.arrange_by(|a, b| b.cmp(a));
-        said.get(weak - 1).copied().unwrap_or(Slot::ZERO)
+        let mut reported: Vec<Slot> = self.statuses.values().map(|status| status.stable).collect();
+        reported.arrange_by(|a, b| b.cmp(a));
+        reported.get(weak - 1).copied().unwrap_or(Slot::ZERO)
     }
     /// Whether a peer claims to have executed more than `executed`. Claims that have already ended a view
     /// within `pause` do not count.
@@ -339,9 +342,9 @@ impl Peers {
     }
     /// The highest view that at least one correct replica reports as active. `weak` is `f + 1`.
     pub fn attested_view(&self, weak: usize) -> Option<View> {
-        let mut said: Vec<View> = self.statuses.values().filter(|w| w.active).map(|w| w.view).collect();
-        said.arrange_by(|a, b| b.cmp(a));
-        said.get(weak - 1).copied()
+        let mut reported: Vec<View> = self.statuses.values().filter(|w| w.active).map(|w| w.view).collect();
+        reported.arrange_by(|a, b| b.cmp(a));
+        reported.get(weak - 1).copied()
     }
     /// Forgets the peers that are not members of the new epoch.
     pub fn retain(&mut self, members: NodeSet) {

@@ -54,9 +54,13 @@ const STUCK_FACTOR: u32 = 4;
 /// The work done while requests were waiting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Work {
+    /// The number of values that were executed while a request was waiting.
     executed: u64,
+    /// The total time during which a request was waiting.
     busy: Duration,
+    /// The number of timed requests that were executed.
     waits: u64,
+    /// The sum of those requests' waiting times.
     waited: Duration,
 }
 
@@ -84,7 +88,9 @@ pub(super) struct Pace {
     period_at: Instant,
     /// Since when a request has been waiting.
     waits_since: Option<Instant>,
+    /// The work in the finished periods of this view, except those within the grace period.
     view: Work,
+    /// The work in the current period.
     period: Work,
     /// The throughput and mean wait of earlier views, oldest first.
     before: VecDeque<(u64, Duration)>,
@@ -95,7 +101,9 @@ pub(super) struct Pace {
     blamed: usize,
     /// Whether this view's timestamps lag behind the local clock.
     pub lag: Lag,
-    /// See [`ProtocolExt::excuse_silence`](crate::ProtocolExt::excuse_silence).
+    /// A silent primary is not suspected before this time, because this replica's thread was busy, and its
+    /// peers may be busy with the same entry
+    /// ([`ProtocolExt::excuse_silence`](crate::ProtocolExt::excuse_silence)).
     pub excused_until: Instant,
 }
 
@@ -216,14 +224,15 @@ impl Pbft {
             || self.falls_behind
             || self.is_late
     }
-    /// The time within which a correct primary receives and assigns a relayed batch, unless much other data
-    /// is on its way there.
+    /// The time within which a correct primary receives a relayed batch and assigns it a slot, unless much
+    /// other data is on its way to the primary.
     pub(super) fn hears_within(&self) -> Duration {
         (2 * self.peers.slots_take()).max(self.changing.timeout.span() / 8)
     }
 
-    /// How long a peer's claim to be ahead is disregarded after it has ended a view.
-    fn disbelief(&self) -> Duration {
+    /// How long a peer's claim to be ahead is disregarded after that claim has made this replica leave a
+    /// view.
+    fn disregard_span(&self) -> Duration {
         2 * self.options.request_timeout_max
     }
 
@@ -236,12 +245,12 @@ impl Pbft {
         let timeout = self.changing.timeout.span();
         self.pace.evaluate(now, timeout, self.quorum.f());
         self.forget_unfairness(now);
-        // A decision that only one correct replica can report is trusted only after a new view has agreed on
-        // it again. That takes time, so each view gets a full timeout. Otherwise every view would be left too
-        // early.
+        // // If only one correct replica can report a decision, the others trust it only after a new view has
+        // agreed on it again. That takes time, so a replica waits a full timeout in each view before it
+        // complains. Otherwise every view would be left too early.
         let still = now.since(self.peers.executed_at.max(self.changing.entered));
         let is_alone = !self.is_behind();
-        let is_ahead = self.peers.is_ahead(now, self.disbelief(), self.executed);
+        let is_ahead = self.peers.is_ahead(now, self.disregard_span(), self.executed);
         // If `f + 1` peers are ahead, they send the decisions or a snapshot, unless all but one of them are
         // Byzantine.
         let is_kept_waiting = STUCK_FACTOR * timeout <= still && !self.transfer.is_coming();
@@ -250,24 +259,24 @@ impl Pbft {
 
     /// How long a request waits here before it is sent to other replicas. This must be early enough for a
     /// primary that has missed it, or the primary would be replaced for that.
-    pub(super) fn shown_after(&self) -> Duration {
+    pub(super) fn share_after(&self) -> Duration {
         self.changing.timeout.span() / 4
     }
-    /// When `show_requests` is next due.
-    pub(super) fn show_at(&self) -> Option<Instant> {
+    /// When `share_overdue_requests` is next due.
+    pub(super) fn share_at(&self) -> Option<Instant> {
         let oldest = self.requests.oldest().filter(|_| self.is_member() && !self.is_primary())?;
-        Some(oldest.max(self.requests.shown_at).after(self.shown_after() / 2))
+        Some(oldest.max(self.requests.shared_at).after(self.share_after() / 2))
     }
     /// Shares this node's overdue requests with all replicas, and relays others' overdue requests to the
     /// primary. So all backups notice a primary that serves all but one node.
-    pub(super) fn show_requests(&mut self, now: Instant, out: &mut Outbox) {
+    pub(super) fn share_overdue_requests(&mut self, now: Instant, out: &mut Outbox) {
         // This also runs if only this replica has left the view. The others have a reason to follow only if
         // they learn of the waiting requests.
         if self.is_primary() {
             return;
         }
-        self.requests.shown_at = now;
-        let (me, after, hears_within) = (self.me, self.shown_after(), self.hears_within());
+        self.requests.shared_at = now;
+        let (me, after, hears_within) = (self.me, self.share_after(), self.hears_within());
         // An operator's batch has no origin node to resend it, so each replica that holds it shares it.
         for origin in [me, OPERATOR] {
             for batch in self.requests.share(origin, now, after, hears_within) {
@@ -294,7 +303,8 @@ impl Pbft {
         }
     }
 
-    /// Complains about a primary that is found to skip an origin in two consecutive checks.
+    /// Complains about a primary that is found to skip an origin (a node or client that submits batches) in
+    /// two consecutive checks.
     fn check_fairness(&mut self, now: Instant, out: &mut Outbox) {
         let seems = self.requests.is_passed_over(self.hears_within(), self.guaranteed_bytes());
         if !(std::mem::replace(&mut self.seems_unfair, seems) && seems) {
@@ -374,7 +384,7 @@ impl Pbft {
         let others = self.peers.statuses().filter(has_complaint).count();
         if self.complains() && self.quorum.weak() <= others + 1 {
             if self.falls_behind {
-                self.peers.disbelieve(now, self.disbelief(), self.executed);
+                self.peers.disbelieve(now, self.disregard_span(), self.executed);
             }
             self.leave(now, self.view.next(), out);
         }

@@ -29,8 +29,11 @@ use quorate_core::wire::pbft::{Message, Status};
 /// The state that replicas compare to find out whether they are in sync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Position {
+    /// The current view, or the target of the running view change.
     view: View,
+    /// Whether `view` has begun.
     active: bool,
+    /// The slot of the newest stable checkpoint.
     stable: Slot,
     executed: Slot,
 }
@@ -44,7 +47,8 @@ impl Position {
             executed: status.executed,
         }
     }
-    /// Whether a replica at this position lacks something that a replica at `other` has.
+    /// Whether a replica at this position lacks a view, a stable checkpoint or an executed slot that a
+    /// replica at `other` has.
     fn trails(self, other: Position) -> bool {
         // A view that has not begun has nothing to offer, and a replica that asks for one alone may wait for ever.
         let lacks_view = (other.active && (self.view, self.active) < (other.view, true))
@@ -81,6 +85,7 @@ impl Quiescence {
         self.linked = Some(linked);
         self.in_sync = self.in_sync.and(linked);
     }
+    /// Whether the host has enabled quiescence, which it does by sending the first `Input::Links`.
     pub(super) fn is_allowed(&self) -> bool {
         self.linked.is_some()
     }
@@ -102,7 +107,8 @@ impl Pbft {
         self.quiescence.is_quiescent
     }
 
-    /// Runs before an input is processed.
+    /// Runs before each input. Restarts the status timer if it was stopped, and keeps the replica awake if
+    /// the input brings work.
     #[inline]
     pub(super) fn note_input(&mut self, now: Instant, input: &Input<Message>) {
         if self.quiescence.linked.is_none() {
@@ -158,6 +164,8 @@ impl Pbft {
         true
     }
 
+    /// Handles a peer's `Idle` message. The peer counts as in sync if it is a linked member, reports this
+    /// replica's position and does not complain. Otherwise the message is handled as an ordinary status.
     pub(super) fn on_idle(
         &mut self,
         now: Instant,
@@ -194,8 +202,8 @@ impl Pbft {
         );
     }
 
-    /// Ends the turn: stops or restarts the status timer, and frees memory when the replica becomes
-    /// quiescent.
+    /// Ends the turn (one batch of inputs): stops or restarts the status timer, and frees memory when the
+    /// replica becomes quiescent.
     #[inline]
     pub(super) fn settle_quiescence(&mut self, now: Instant) {
         if self.quiescence.linked.is_none() {
@@ -254,6 +262,8 @@ impl Pbft {
             || (self.is_primary() && self.log_space != LogSpace::Enough)
     }
 
+    /// Whether the host (the node that drives this core) still has to finish a write, send, read, apply or
+    /// digest.
     fn awaits_host(&self) -> bool {
         !self.undurable_votes.is_empty()
             || !self.pending_output.is_silent()
@@ -262,6 +272,8 @@ impl Pbft {
             || self.checkpoints.awaits_digest()
     }
 
+    /// Whether this replica waits for messages from peers: to finish a view change, checkpoint or epoch, or
+    /// to get signatures or a snapshot.
     fn awaits_peers(&self) -> bool {
         let linked = self.linked_members();
         let is_unstable = self.checkpoints.stable.slot.0 + self.options.checkpoint_every <= self.executed.0;
@@ -279,7 +291,8 @@ impl Pbft {
         !self.active && self.quorum.weak() <= 1 + self.linked_members().iter().filter(has_left).count()
     }
 
-    /// The slots above the stable checkpoint stay, without their bodies: a view change must report them.
+    /// Frees cached bodies and spare capacity. The slots above the stable checkpoint stay, without their
+    /// bodies, because a view change must report them.
     fn release_memory(&mut self) {
         self.past.shrink();
         self.slots.shrink();

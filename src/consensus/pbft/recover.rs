@@ -1,6 +1,11 @@
 //! Restarts a PBFT replica from its newest durable snapshot and the log records (*notes*) after it, in the
 //! order in which they were written. A restarted replica never contradicts its earlier messages (Bessani et
 //! al., "On the Efficiency of Durable State Machine Replication", USENIX ATC 2013).
+//!
+//! `Replay` collects the records, and `Pbft::recover` builds the replica from it. A `Vote` is a slot with a
+//! digest, either of a value or of a checkpoint's state. A `Place` is the agreement state of one slot. The
+//! *window* is the range of slots between the watermarks. An *epoch* is a period with one membership, and its
+//! certificate proves that membership.
 
 mod takeover;
 
@@ -59,17 +64,23 @@ pub struct Setup {
 /// The state that is rebuilt from the log records as they are read.
 #[derive(Clone)]
 pub struct Replay {
+    /// The compaction point: the log's entries up to this slot have been discarded.
     compacted: Slot,
     view: View,
+    /// Whether `view` had begun.
     active: bool,
+    /// The encoded new-view if `view` had begun, and otherwise this replica's view-change. Empty in an
+    /// epoch's first view.
     proof: Body,
     slots: Slots,
     /// This replica's last acceptance of each slot: the view, the digest, and whether it was prepared.
-    said: SortedMap<Slot, (View, Digest, bool)>,
-    /// This replica's checkpoints: the digest, and whether the slot is one for snapshots.
+    acceptances: SortedMap<Slot, (View, Digest, bool)>,
+    /// This replica's checkpoints: the state digest, and whether a snapshot is kept at that slot.
     states: SortedMap<Slot, (Digest, bool)>,
+    /// The newest stable checkpoint.
     stable: Vote,
-    /// The newest checkpoint that a quorum is known to have reached.
+    /// The newest checkpoint that a quorum is known to have reached (`Note::Passed`), although this replica
+    /// may lack its state.
     passed: Vote,
     /// The encoded certificates of the epochs that were entered, in log order.
     epoch_certificates: Vec<Body>,
@@ -77,6 +88,7 @@ pub struct Replay {
     decided: VecDeque<Slot>,
     /// The limit on the bytes of values in memory. Only decided values are dropped to meet it.
     bytes_max: usize,
+    /// Shifts the rotation of primaries (`with_leader_offset`).
     leader_offset: usize,
 }
 
@@ -88,7 +100,7 @@ impl Replay {
             active: true,
             proof: Body::EMPTY,
             slots: Slots::new(Slot::ZERO, options.window),
-            said: SortedMap::new(),
+            acceptances: SortedMap::new(),
             states: SortedMap::new(),
             stable: EMPTY,
             passed: EMPTY,
@@ -144,8 +156,10 @@ impl Replay {
             Note::Prepared { view, vote } => {
                 let place = self.slots.at(vote.slot);
                 place.p = Some((vote.digest, view));
-                if let Some(said) = self.said.get_mut(&vote.slot).filter(|said| said.0 == view) {
-                    said.2 = true;
+                if let Some(acceptances) =
+                    self.acceptances.get_mut(&vote.slot).filter(|acceptances| acceptances.0 == view)
+                {
+                    acceptances.2 = true;
                 }
             }
             Note::Committed { vote } => self.mark_decided(vote),
@@ -207,6 +221,7 @@ impl Replay {
         checkpoints
     }
 
+    /// Stores a logged value at its slot, and returns the slot and the value's digest.
     fn keep(&mut self, entry: Entry) -> Vote {
         let vote = Vote { slot: entry.slot, digest: digest(&entry) };
         self.slots.keep(vote, Proposal { entry, ..Proposal::default() }, true);
@@ -214,9 +229,10 @@ impl Replay {
         vote
     }
 
+    /// Records that this replica accepted the assignment in `view`.
     fn assigned(&mut self, view: View, vote: Vote) {
         self.slots.at(vote.slot).accept(vote.digest, view);
-        self.said.insert(vote.slot, (view, vote.digest, false));
+        self.acceptances.insert(vote.slot, (view, vote.digest, false));
     }
 }
 
@@ -231,6 +247,13 @@ impl Pbft {
     /// Restores a replica to its state before the shutdown or crash. `snapshot` is the slot and timestamp of
     /// the newest durable snapshot, or zero if there is none. `replay` must have been given all records that
     /// the log still holds.
+    ///
+    /// The steps are:
+    ///
+    /// 1. Find the newest epoch that the log or the snapshot shows.
+    /// 2. Build the replica, and restore its epoch and low watermark.
+    /// 3. Restore the view: recompute the new-view's assignments, or take up the unfinished view change.
+    /// 4. Count this replica's own logged votes again.
     pub fn recover(
         setup: Setup,
         now: Instant,
@@ -247,8 +270,8 @@ impl Pbft {
             .map(|certificate| EpochCertificate::decode(certificate.bytes()))
             .collect();
         let certificates = certificates.ok_or(hole)?;
-        // Take the highest epoch, not the last record. Compaction rewrites the certificates with the current
-        // epoch's last, and a crash may have interrupted that.
+        // // Take the highest epoch, not the last record. Compaction writes all certificates to the log
+        // again, ending with the current epoch's, and a crash may have interrupted that.
         let newest = certificates.iter().max_by_key(|certificate| certificate.membership.epoch);
         let of_log = newest.map(|certificate| (certificate.vote, certificate.membership.clone()));
         // A snapshot beyond an epoch's last slot shows that the next epoch was entered. That epoch's
@@ -264,7 +287,7 @@ impl Pbft {
         let mut pbft = Pbft::start(setup, now, snapshot, replay);
         pbft.resume_epoch(now, entered, certificates);
         pbft.rebase(passed);
-        let mut begun = Vec::new();
+        let mut carried_over = Vec::new();
         if active && !proof.is_empty() {
             let new_view = SharedView::decode(proof.clone()).ok_or(hole)?;
             let changes: Vec<&Change> = new_view.changes.iter().collect();
@@ -274,7 +297,7 @@ impl Pbft {
             }
             pbft.slots.begin(choice.checkpoint.slot);
             pbft.new_view = Some(new_view);
-            begun = choice.values;
+            carried_over = choice.values;
         } else if !active {
             let change = Change::decode(proof.bytes()).ok_or(hole)?;
             let base = change.checkpoints.iter().find(|vote| vote.slot == change.stable).copied();
@@ -285,14 +308,15 @@ impl Pbft {
         let decided =
             pbft.replayed.iter().flatten().next_back().map_or(pbft.executed, |(_, entry)| entry.slot);
         pbft.slots.drop_far(decided);
-        pbft.begun = begun.last().map_or(pbft.slots.base(), |vote| vote.slot);
+        pbft.carried_over = carried_over.last().map_or(pbft.slots.base(), |vote| vote.slot);
         pbft.resume();
-        pbft.bind(&begun);
-        pbft.doubt_own_log();
+        pbft.restore_new_view_assignments(&carried_over);
+        pbft.stop_assigning_after_restart();
         Ok(pbft)
     }
 
-    /// Restores the epoch that this replica had entered.
+    /// Restores the epoch that this replica had entered. `entered` has the checkpoint after which that epoch
+    /// began and its membership, or is `None` for the configured epoch.
     fn resume_epoch(
         &mut self,
         now: Instant,
@@ -318,6 +342,8 @@ impl Pbft {
         self.slots.collect(self.executed);
     }
 
+    /// Builds the replica from the snapshot's slot and timestamp and the replayed records. `recover` then
+    /// restores its epoch and its view.
     fn start(setup: Setup, now: Instant, (slot, stamp): (Slot, Stamp), mut replay: Replay) -> Pbft {
         let Setup { cluster, group, me, members, start_epoch, state, boot, options, keys } = setup;
         options.check();
@@ -347,7 +373,7 @@ impl Pbft {
             reading: SortedMap::new(),
             fetches: Default::default(),
             replayed: Some(replayed),
-            begun: Slot::ZERO,
+            carried_over: Slot::ZERO,
             bound: Slot::ZERO,
             assigned: Slot::ZERO,
             assigned_timestamp: stamp,
@@ -378,7 +404,7 @@ impl Pbft {
             floods: Default::default(),
             draining: None,
             log_space: LogSpace::Enough,
-            passed_on_at: None,
+            resigned_at: None,
             handed_over_at: None,
             ahead: Vec::new(),
             next_job: JobId::default(),
@@ -389,14 +415,14 @@ impl Pbft {
         }
     }
 
-    /// Records, before the first step, that the snapshot covers an origin's batches up to `last`. Replays of
-    /// them then start no timer (B15).
+    /// Records, before the first step, that the snapshot covers the batches of an origin (a submitting node
+    /// or client) up to sequence number `last`. Replays of them then start no timer (hazard B15).
     pub fn recall_settled(&mut self, origin: Origin, last: u64) {
         self.requests.recall(origin, last);
     }
 
-    /// Counts this replica's logged votes of the current view, which are durable. A primary continues above
-    /// them, or steps down (`early_pre_prepare`).
+    /// Counts this replica's logged votes of the current view, which are durable. A primary then assigns the
+    /// slots above them, unless it has to step down (`early_pre_prepare`).
     fn resume(&mut self) {
         let slots: Vec<Slot> = self.slots.iter().map(|(slot, _)| slot).collect();
         let (me, primary, now) = (self.me, self.primary(), self.peers.moved_at);
@@ -419,12 +445,12 @@ impl Pbft {
         self.assigned = self.assigned.max(self.slots.base());
     }
 
-    /// Restores the assignments of the new-view. The view was entered durably, but its acceptances may not
-    /// all have been written. Without this, a restarted primary would assign those slots a second time, and a
-    /// restarted backup would accept that.
-    fn bind(&mut self, begun: &[Vote]) {
+    /// Restores the assignments of the new-view, which are given in `carried_over`. The view was entered durably,
+    /// but its acceptances may not all have been written. Without this, a restarted primary would assign
+    /// those slots a second time, and a restarted backup would accept that.
+    fn restore_new_view_assignments(&mut self, carried_over: &[Vote]) {
         let base = self.slots.base();
-        for vote in begun.iter().filter(|vote| base < vote.slot) {
+        for vote in carried_over.iter().filter(|vote| base < vote.slot) {
             let place = self.slots.at(vote.slot);
             if place.committed.is_none_or(|digest| digest == vote.digest) {
                 assert!(
@@ -441,7 +467,7 @@ impl Pbft {
 
     /// Accepts the new-view's remaining assignments whose values are known and that are within the
     /// watermarks.
-    pub(super) fn accept_the_rest(&mut self, now: Instant, out: &mut Outbox) {
+    pub(super) fn accept_remaining_assignments(&mut self, now: Instant, out: &mut Outbox) {
         let rest = |(slot, place): (Slot, &Place)| {
             let is_open = !place.accepted && !place.doubted && self.slots.contains(slot);
             let digest = place.assigned.filter(|digest| is_open && place.knows(*digest))?;
@@ -463,7 +489,7 @@ impl Pbft {
             self.execute_one(now, digest, entry, out);
         }
         let now = self.peers.moved_at;
-        self.accept_the_rest(now, out);
+        self.accept_remaining_assignments(now, out);
         // Count the votes that were logged before the restart.
         for vote in self.checkpoints.all() {
             if self.checkpoints.own(vote.slot) == Some(vote.digest) {
@@ -489,7 +515,7 @@ impl Replay {
     }
     /// Drops the slots up to `up_to`, which a stable snapshot covers.
     fn forget(&mut self, up_to: Slot) {
-        self.said = self.said.split_off(&up_to.next());
+        self.acceptances = self.acceptances.split_off(&up_to.next());
         self.slots.forget(up_to);
     }
 
@@ -506,7 +532,7 @@ impl Replay {
         if !self.active {
             return;
         }
-        for (slot, (view, digest, prepared)) in std::mem::take(&mut self.said) {
+        for (slot, (view, digest, prepared)) in std::mem::take(&mut self.acceptances) {
             let place = self.slots.at(slot);
             if view == self.view && place.knows(digest) {
                 (place.assigned, place.accepted, place.prepared) = (Some(digest), true, prepared);

@@ -78,8 +78,8 @@ const FORGER_PAUSE: Duration = Duration::from_millis(50);
 /// pause has ended.
 const FORGER_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// A value for `Requests::refused_at` that differs from every executed slot, so that the waiting batches are
-/// retried in this turn.
+/// A special value for `Requests::refused_at`. It differs from every executed slot, so the waiting batches
+/// are retried at the end of this turn (one batch of inputs).
 pub(super) const KEPT_NOW: Option<Slot> = Some(Slot(u64::MAX));
 
 /// The maximum number of open read requests.
@@ -102,17 +102,19 @@ impl Pending {
     fn waits(&self, now: Instant, after: Duration) -> bool {
         self.at.is_some_and(|at| after <= now.since(at))
     }
-    /// Whether other origins get slots instead, although the primary should know this batch. Counts from when
-    /// this replica relayed it, or else from the start of its timer.
+    /// Whether other origins get slots while this batch gets none, although the primary should have it by
+    /// now. `hears_within` is the time that a correct primary needs to receive it, counted from when this
+    /// replica relayed it, or else from the start of its timer.
     fn is_passed_over(&self, turns: &Turns, hears_within: Duration) -> bool {
         let relayed_at = self.relayed_at.or(self.at);
-        relayed_at.is_some_and(|relayed_at| turns.pass_over(self.batch.origin.node, relayed_at, hears_within))
+        relayed_at
+            .is_some_and(|relayed_at| turns.is_skipping(self.batch.origin.node, relayed_at, hears_within))
     }
 }
 
 /// Appends batches from `waiting` to `relayed`, within the limits, and marks them as sent. A batch is sent
 /// again after four times `after`, because the receivers may have missed it.
-fn tell<'q>(
+fn take_due<'q>(
     waiting: impl Iterator<Item = &'q mut Pending>,
     now: Instant,
     after: Duration,
@@ -154,7 +156,8 @@ struct Queue {
     /// The request streams whose entry in `executed` comes from a slot that this replica had not yet
     /// executed, with that slot.
     recalled_at: SortedMap<u8, Slot>,
-    /// For each relaying member, when it last had an executed read marker ordered again.
+    /// For each member that relays batches: when the primary last ordered an already executed read marker
+    /// again because that member sent it.
     repeated: SortedMap<NodeId, Instant>,
 }
 
@@ -164,10 +167,10 @@ pub(super) struct Requests {
     queues: SortedMap<NodeId, Queue>,
     /// The ids of this node's reads that wait for their marker.
     reads: SortedSet<u64>,
-    /// Which origins got slots in this view.
+    /// Which origins got slots in this view, for the fairness check.
     pub turns: Turns,
     /// When the waiting batches were last checked for sharing and relaying.
-    pub shown_at: Instant,
+    pub shared_at: Instant,
     /// At a primary: the executed slot at which a waiting batch was last refused for lack of space, or
     /// `KEPT_NOW` if one has arrived since.
     pub refused_at: Option<Slot>,
@@ -182,14 +185,16 @@ fn key(entry: &Entry) -> Assigned {
     (entry.origin.lane, entry.origin.boot, entry.sequence, entry.min_pending, entry.slot)
 }
 
-/// Whether the batch is assigned with the same or a higher `min_pending`. A higher one lets it take effect in
-/// more cases.
+/// Whether the batch is assigned with the same or a higher `min_pending`. That is the lowest sequence number
+/// for which the origin still waits, so with a higher one the batch needs fewer predecessors to take effect.
 fn is_assigned(assigned: &SortedMap<Assigned, usize>, batch: &Batch) -> bool {
     let at = |min_pending, slot| (batch.origin.lane, batch.origin.boot, batch.sequence, min_pending, slot);
     assigned.range(at(batch.min_pending, Slot::ZERO)..=at(u64::MAX, Slot(u64::MAX))).next().is_some()
 }
 
 impl Queue {
+    /// Whether the batch can no longer take effect, because it or a later batch of its request stream has
+    /// been executed.
     fn is_settled(&self, batch: &Batch) -> bool {
         let Origin { lane, boot, .. } = batch.origin;
         self.executed.get(&lane).is_some_and(|newest| (boot, batch.sequence) <= *newest)
@@ -256,8 +261,8 @@ impl Requests {
     pub fn is_settled(&self, batch: &Batch) -> bool {
         self.queues.get(&batch.origin.node).is_some_and(|queue| queue.is_settled(batch))
     }
-    /// Whether this batch is pending here with a signature. A copy with a lower `min_pending` also matches,
-    /// because it takes effect in fewer cases.
+    /// Whether this batch is pending here with a signature. It also matches if its `min_pending` is lower
+    /// than the pending copy's, because it then takes effect in fewer cases.
     pub fn is_pending(&self, batch: &Batch) -> bool {
         let is_same = |Pending { batch: known, .. }: &Pending| {
             (known.origin, known.sequence) == (batch.origin, batch.sequence)
@@ -277,8 +282,8 @@ impl Requests {
         !is_done && !self.is_full(batch.origin) && !self.is_pending(batch)
     }
     /// Whether the primary must process a new batch that `from` has relayed. It need not if the batch has a
-    /// slot. An executed read marker gets another slot, but only one per `pause`, or a member that replays
-    /// them all could fill their origin's share.
+    /// slot. An executed read marker gets another slot, but only once per `pause`. Otherwise a member could
+    /// fill an origin's share by replaying its old markers.
     fn needs_slot(&mut self, now: Instant, from: NodeId, batch: &Batch, pause: Duration) -> bool {
         let Some(queue) = self.queues.get_mut(&batch.origin.node) else { return true };
         if is_assigned(&queue.assigned, batch) {
@@ -312,14 +317,15 @@ impl Requests {
             queue.recalled_at.remove(&origin.lane);
         }
     }
-    /// Like `recall`, for the state at `slot`, which this replica has yet to reach. The entries up to there
-    /// must not be classified again:
+    /// Like `recall`, from the state at `slot`, which this replica has yet to reach. When the entries up to
+    /// `slot` are executed, they must not be compared with `last`. Otherwise this could happen:
     ///
-    /// 1. The log holds batches 3, 1 and 2 of a request stream. Batch 3 follows a gap and has no effect, so
-    ///    the state says 2.
+    /// 1. The log holds batches 3, 1 and 2 of a request stream, in that order. Batch 3 follows a gap and has
+    ///    no effect, so `last` is 2.
     /// 2. Compared with 2, batch 3 seems to have taken effect. Its origin sends it again, and this replica
     ///    drops it as a replay.
-    /// 3. Each later batch then follows a gap in the store, and is dropped in the same way.
+    /// 3. The store never applies batch 3, so each later batch follows a gap there, and is dropped in the
+    ///    same way.
     pub fn recall_ahead(&mut self, origin: Origin, last: u64, slot: Slot) {
         self.recall(origin, last);
         self.queues.entry(origin.node).and_modify(|queue| _ = queue.recalled_at.insert(origin.lane, slot));
@@ -334,7 +340,7 @@ impl Requests {
         if is_assigned(&queue.assigned, batch) {
             return Err(RefusalKind::Void);
         }
-        // The batch is known to be a replay, which the store would also ignore (B15).
+        // // The batch is known to be a replay, which the store would also ignore (hazard B15).
         if queue.is_done(batch) {
             return Err(RefusalKind::Void);
         }
@@ -383,9 +389,10 @@ impl Requests {
         queue.assigned_bytes -= queue.assigned.remove(&key(entry)).unwrap_or(0);
         let newest = queue.executed.entry(lane).or_default();
         let last = if newest.0 == boot { newest.1 } else { 0 };
-        // A batch after a gap has no effect, and its origin sends it again. So only a batch that certainly
-        // took effect is marked as executed. An operator's batches are left to the store: of two
-        // reconfiguration requests for one epoch, the later may be the one that takes effect.
+        // // A batch after a gap has no effect, and its origin sends it again. So only a batch that certainly
+        // took effect is marked as executed. An operator's batches are never marked, and the store decides
+        // about them: of two reconfiguration requests for one epoch, the later may be the one that takes
+        // effect.
         if node != OPERATOR
             && newest.0 <= boot
             && queue.recalled_at.get(&lane).is_none_or(|slot| *slot < entry.slot)
@@ -432,7 +439,7 @@ impl Requests {
         self.queues.get(&node).is_some_and(is_under_way)
     }
     /// Adds a pending batch, and returns whether it was added.
-    fn hear(&mut self, now: Instant, batch: Batch) -> bool {
+    fn add_pending(&mut self, now: Instant, batch: Batch) -> bool {
         let queue = self.queues.entry(batch.origin.node).or_default();
         if queue.is_settled(&batch) {
             return false;
@@ -505,7 +512,7 @@ impl Requests {
         let waits = |pending: &&mut Pending| pending.waits(now, after) || is_passed_over(pending);
         let ordered = pending.iter_mut().filter(|pending| pending.batch.origin.lane != READ_LANE);
         let mut relayed = Vec::new();
-        tell(ordered.filter(waits), now, after, &mut relayed);
+        take_due(ordered.filter(waits), now, after, &mut relayed);
         relayed
     }
     /// Returns the read markers of node `me` that have waited for `after`.
@@ -513,7 +520,7 @@ impl Requests {
         let (pending, mut relayed) = (self.queues.get_mut(&me).map(|queue| &mut queue.pending), Vec::new());
         let is_due =
             |pending: &&mut Pending| pending.batch.origin.lane == READ_LANE && pending.waits(now, after);
-        tell(pending.into_iter().flatten().filter(is_due), now, after, &mut relayed);
+        take_due(pending.into_iter().flatten().filter(is_due), now, after, &mut relayed);
         relayed
     }
     /// Returns other origins' batches that have waited for `after` without a slot, or seem to be skipped.
@@ -526,7 +533,7 @@ impl Requests {
         for (_, queue) in self.queues.iter_mut().filter(|(node, _)| **node != me && **node != OPERATOR) {
             let Queue { pending, assigned, .. } = queue;
             let open = pending.iter_mut().filter(|pending| !is_assigned(assigned, &pending.batch));
-            tell(open.filter(|pending| waits(pending)), now, after, &mut relayed);
+            take_due(open.filter(|pending| waits(pending)), now, after, &mut relayed);
         }
         relayed
     }
@@ -632,11 +639,12 @@ impl Pbft {
             return false;
         }
         match self.is_primary() {
-            true => self.requests.needs_slot(now, from, batch, self.shown_after()),
+            true => self.requests.needs_slot(now, from, batch, self.share_after()),
             false => !self.requests.is_settled(batch),
         }
     }
 
+    /// Takes an authenticated batch. The primary orders it, and a backup keeps it as pending and times it.
     fn watch(&mut self, now: Instant, batch: Batch, out: &mut Outbox) {
         if self.is_primary() {
             // If the batch is refused, its origin resends it.
@@ -646,7 +654,7 @@ impl Pbft {
         let is_others = self.members.contains(&batch.origin.node) && batch.origin.node != self.me;
         // A member shares only batches that have already waited, so relay them at once. A client's broadcast
         // has usually reached the primary too (`relay`).
-        if self.requests.hear(now, batch.clone()) && is_others && self.active {
+        if self.requests.add_pending(now, batch.clone()) && is_others && self.active {
             self.requests.mark_newest_relayed(now, batch.origin.node);
             out.send(Target::One(self.primary()), Message::Request { batch });
         }
@@ -664,7 +672,7 @@ impl Pbft {
                 return ordered;
             }
         }
-        if self.requests.hear(now, batch.clone()) {
+        if self.requests.add_pending(now, batch.clone()) {
             self.requests.refused_at = KEPT_NOW;
         }
         Err(if self.requests.is_pending(&batch) { RefusalKind::Void } else { RefusalKind::Overloaded })
@@ -703,7 +711,7 @@ impl Pbft {
             }
             return;
         }
-        self.requests.hear(now, batch.clone());
+        self.requests.add_pending(now, batch.clone());
         // If an earlier read is still unanswered after the stall threshold, the primary may be ignoring this
         // node. Then send to all replicas.
         let late =
@@ -769,7 +777,7 @@ mod tests {
     #[test]
     fn overlapping_reads_are_timed_by_their_own_markers() {
         let mut requests = Requests::default();
-        (1..=5).for_each(|at| assert!(requests.hear(Instant(at), marker(at))));
+        (1..=5).for_each(|at| assert!(requests.add_pending(Instant(at), marker(at))));
         assert_eq!(
             (requests.len(), requests.oldest()),
             (2, Some(Instant(1))),
@@ -785,7 +793,7 @@ mod tests {
     fn read_markers_with_bodies_count_towards_the_byte_limit() {
         let mut requests = Requests::default();
         for sequence in 1..=5 {
-            assert!(requests.hear(Instant(0), Batch { body: batch(1, 1).body, ..marker(sequence) }));
+            assert!(requests.add_pending(Instant(0), Batch { body: batch(1, 1).body, ..marker(sequence) }));
             requests.check();
         }
         assert_eq!(requests.queues[&NodeId(1)].bytes, 2);
@@ -814,8 +822,8 @@ mod tests {
         let (mut replica, now) = (super::super::checked::tests::replica(), Instant::ZERO);
         let mut out = Outbox::default();
         out.enter(quorate_core::base::GROUP_ONE);
-        let kept =
-            (1..=PENDING_MAX as u64).filter(|sequence| replica.requests.hear(now, batch(2, *sequence)));
+        let kept = (1..=PENDING_MAX as u64)
+            .filter(|sequence| replica.requests.add_pending(now, batch(2, *sequence)));
         assert_eq!(kept.count(), PENDING_MAX);
         let unsigned = Batch { signature: Signature([7; 64]), ..batch(2, 1000) };
         assert_eq!(replica.propose(now, unsigned.clone(), &mut out), Err(RefusalKind::Overloaded));
@@ -829,7 +837,7 @@ mod tests {
     #[test]
     fn only_a_nodes_first_batches_are_timed_and_each_execution_starts_the_next_timer() {
         let (mut requests, most) = (Requests::default(), TIMED_MAX as u64);
-        (1..=2 * most).for_each(|sequence| assert!(requests.hear(Instant(0), batch(1, sequence))));
+        (1..=2 * most).for_each(|sequence| assert!(requests.add_pending(Instant(0), batch(1, sequence))));
         for sequence in 1..=most {
             assert_eq!(requests.oldest(), Some(Instant(0)));
             let waited = requests.executed(Instant(4 + sequence), &entry(sequence, &batch(1, sequence)));
@@ -846,7 +854,7 @@ mod tests {
     #[test]
     fn only_the_first_batch_of_a_greedy_origin_is_timed() {
         let (mut requests, most) = (Requests::default(), CORRECT_BATCHES_MAX as u64 + 10);
-        (1..=most).for_each(|sequence| assert!(requests.hear(Instant(0), batch(1, sequence))));
+        (1..=most).for_each(|sequence| assert!(requests.add_pending(Instant(0), batch(1, sequence))));
         (1..=9).for_each(|at| _ = requests.executed(Instant(at), &entry(at, &batch(1, at))));
         assert_eq!(
             requests.oldest(),
@@ -859,8 +867,8 @@ mod tests {
     fn a_batch_that_a_snapshot_covers_starts_no_timer() {
         let mut requests = Requests::default();
         requests.recall(batch(1, 7).origin, 7);
-        assert!(!requests.is_news(&batch(1, 7)) && !requests.hear(Instant(0), batch(1, 7)));
-        assert!(requests.is_news(&batch(1, 8)) && requests.hear(Instant(0), batch(1, 8)));
+        assert!(!requests.is_news(&batch(1, 7)) && !requests.add_pending(Instant(0), batch(1, 7)));
+        assert!(requests.is_news(&batch(1, 8)) && requests.add_pending(Instant(0), batch(1, 8)));
         assert!(!requests.is_news(&batch(1, 8)), "it waits here");
     }
 
@@ -872,7 +880,7 @@ mod tests {
         let serve = |requests: &mut Requests, times: std::ops::Range<u64>| {
             times.for_each(|ms| requests.turns.serve(later(ms), NodeId(2), Some(later(ms)), WITHIN));
         };
-        assert!(requests.hear(Instant::ZERO, victim.clone()));
+        assert!(requests.add_pending(Instant::ZERO, victim.clone()));
         serve(&mut requests, 0..20);
         assert!(!requests.is_passed_over(WITHIN, 9), "the primary may not know of it");
         let share = |requests: &mut Requests, within| {
@@ -900,7 +908,7 @@ mod tests {
     fn the_origin_served_last_comes_last_when_space_is_short() {
         let mut requests = Requests::default();
         for (node, sequence) in [(1, 1), (1, 2), (2, 1), (3, 1)] {
-            assert!(requests.hear(Instant(0), batch(node, sequence)));
+            assert!(requests.add_pending(Instant(0), batch(node, sequence)));
         }
         let order =
             |last| requests.unassigned(9, NodeId(last)).iter().map(|b| b.origin.node.0).collect::<Vec<_>>();

@@ -30,7 +30,9 @@ struct Large {
 /// Decides whether the primary starts a round.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rounds {
+    /// The last large batch.
     large: Option<Large>,
+    /// While batches are held: when they get a round of their own.
     held_until: Option<Instant>,
 }
 

@@ -19,7 +19,7 @@ pub(super) const NOBODY: NodeId = NodeId(0);
 
 /// One origin's waiting batches, in order of arrival.
 #[derive(Clone, Debug, Default)]
-struct Line {
+struct OriginQueue {
     batches: VecDeque<Batch>,
     /// The last slot that this origin got.
     newest: Slot,
@@ -28,12 +28,13 @@ struct Line {
 /// The batches that wait for a slot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Schedule {
-    lines: SortedMap<NodeId, Line>,
+    lines: SortedMap<NodeId, OriginQueue>,
     /// The node that was served last.
     last: NodeId,
     /// The number of waiting batches, and the total size of their bodies.
     len: usize,
     bytes: usize,
+    /// Holds small batches back until the next large one.
     pub rounds: Rounds,
 }
 
@@ -70,18 +71,18 @@ impl Schedule {
         self.bytes += batch.body.len();
         self.lines.entry(batch.origin.node).or_default().batches.push_back(batch);
     }
-    /// Whether no round starts now, because nothing waits or all can wait for a later one.
+    /// Whether no round starts now, because no batch is waiting or all can wait for a later round (`rounds`).
     pub fn is_held(&mut self, now: Instant) -> bool {
         self.rounds.hold(now, self.lines.values().flat_map(|line| &line.batches)) || self.len == 0
     }
 
-    /// Picks the batch for `slot`, from the next origin whose last slot is at most `newest_max`. With `None`,
-    /// only empty values qualify.
+    /// Picks the batch for `slot`, from the next origin in the rotation whose last slot is at most
+    /// `newest_max`. With `None`, only empty values qualify.
     pub fn next(&mut self, slot: Slot, newest_max: Option<Slot>) -> Option<Batch> {
         if self.len == 0 {
             return None;
         }
-        let is_next = |(node, line): &(&NodeId, &Line)| {
+        let is_next = |(node, line): &(&NodeId, &OriginQueue)| {
             !line.batches.is_empty() && (**node == NOBODY || Some(line.newest) <= newest_max)
         };
         let after = self.lines.range((Bound::Excluded(self.last), Bound::Unbounded));

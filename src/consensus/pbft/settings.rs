@@ -4,10 +4,12 @@ use super::Options;
 use crate::{bft, registry};
 use std::time::Duration;
 
-/// See `Options::note_pause`. A busy group writes some other record sooner than this.
+/// The longest time that a record for which nothing waits is held back, so that it can share a write with
+/// another (`Options::note_pause`). A busy group writes some other record sooner than this.
 const NOTE_PAUSE: Duration = Duration::from_millis(20);
 
-/// See `Options::sign_pause`. With this pause, signing takes less than 1% of the primary's core.
+/// How long the primary collects assignments before it signs them together (`Options::sign_pause`). With this
+/// pause, signing takes less than 1% of the primary's core.
 const SIGN_PAUSE: Duration = Duration::from_millis(10);
 /// The same in a post-quantum cluster, where a signature costs more.
 const SIGN_PAUSE_POST_QUANTUM: Duration = Duration::from_millis(50);
@@ -104,8 +106,9 @@ impl Options {
     }
 }
 
-/// The default options, with `sizes` if given. A snapshot is at most four times as large as the batches that trigger it, as in Raft.
-/// Without a memory limit its size is unknown, so only the number of slots triggers it.
+/// The default options, with `sizes` if given. As in Raft, a snapshot is also due after a number of bytes of
+/// batches, which is at least a quarter of the memory limit. Without a memory limit the size of a snapshot is
+/// unknown, so only the number of slots triggers it.
 fn sized(sizes: Option<Sizes>, memory_mib_max: u32) -> Options {
     let default = Options::default();
     let snapshot_bytes = bft::snapshot_bytes(memory_mib_max);

@@ -1,4 +1,5 @@
-//! Delayed signing: a PBFT primary signs its assignments shortly after sending them, many at a time.
+//! Delayed signing: a PBFT primary signs its assignments of values to slots shortly after sending them, many
+//! at a time.
 //!
 //! The connection's MAC already authenticates a pre-prepare to its receiver. The signature is only evidence
 //! for third parties, and no backup verifies it before voting (`evidence`). So a pre-prepare does not wait
@@ -9,6 +10,10 @@
 //! requests the overdue signatures, which may have been lost with a connection. It complains about a primary
 //! that sends none for long (`performance`). A backup that was assigned a different value than `f + 1` others
 //! distrusts the primary even without a signature (`evidence`).
+//!
+//! `Message::Shown` carries the signed assignments, or, without a signature, a backup's request for them. A
+//! `Vote` is a slot with a value's digest. A backup keeps the encoded signed assignments in the state of each
+//! slot that they cover (`Place::said`).
 
 use super::Pbft;
 use super::normal::PROPOSALS_MAX;
@@ -100,7 +105,7 @@ impl Pbft {
             place.accepted && place.said.is_empty() && late <= now.since(place.since)
         };
         // The primary may have discarded the slots that peers report as stable.
-        let since = self.begun.max(self.peers.attested_stable(self.quorum.weak()));
+        let since = self.carried_over.max(self.peers.attested_stable(self.quorum.weak()));
         let owed = self.slots.above(since).filter(is_owed).take(PROPOSALS_MAX);
         let owed = owed.filter_map(|(slot, place)| Some(Vote { slot, digest: place.assigned? }));
         let (view, votes, signature) = (self.view, owed.collect::<Vec<_>>(), Signature::NONE);

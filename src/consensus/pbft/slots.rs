@@ -1,5 +1,9 @@
-//! The window of PBFT slots (sequence numbers) under agreement. For each slot, it holds the votes of the
-//! current view, the known values, and the entries of P and Q that earlier views left.
+//! The window of PBFT slots (sequence numbers) under agreement. For each slot, a `Place` holds the votes of
+//! the current view, the known values, and the entries of P and Q that earlier views left. P and Q are the
+//! paper's sets of prepared and pre-prepared (here: *accepted*) values, which a view-change reports.
+//!
+//! A value's *body* is its commands. Once the value is in the log and no longer needed here, its body is
+//! *shed*: dropped from memory. A *canary* is a deliberate bug that tests switch on.
 
 use super::by_slot::BySlot;
 use super::collect::CollectedVote;
@@ -25,6 +29,7 @@ type Few<T> = SmallVec<[T; 1]>;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Tally {
     voters: NodeSet,
+    /// Each digest that has votes, with its voters.
     votes: Few<(Digest, NodeSet)>,
     /// Votes that were counted twice. Only a canary (a deliberate bug, for tests) does that.
     repeated: usize,
@@ -99,16 +104,17 @@ pub struct Place {
     pub prepared: bool,
     /// The slot was decided on the fast path: all replicas accepted it, so it needed no commits.
     pub by_all: bool,
-    /// The collector has forwarded every backup's prepare, and so asks for no commits.
+    /// The primary, which collects and forwards the votes in a large group, has forwarded every backup's
+    /// prepare, and so asks for no commits.
     pub is_unanimous: bool,
     /// When this replica received the assignment. The primary is suspected if the slot stays undecided too
     /// long.
     pub since: Instant,
-    /// The slot counts as its origin's turn in the fairness check (`fairness`): its assignment arrived before
-    /// the decision, while the primary had space for other origins too.
+    /// The fairness check (`fairness`) counts this slot as given to the batch's submitter: the assignment
+    /// arrived before the decision, while the primary had space for other submitters too.
     pub is_turn: bool,
     /// The prepares of the current view. The pre-prepare counts as the primary's prepare, unless it is
-    /// `early`.
+    /// `early`, that is, sent before the primary had logged it.
     pub prepares: Tally,
     /// The commits of the current view.
     pub commits: Tally,
@@ -131,11 +137,12 @@ pub struct Place {
     pub q: Few<(Digest, View)>,
     /// While primary: the votes that this replica must forward, with their MACs.
     pub mac_votes: Vec<CollectedVote>,
-    /// The primary's signed assignment of this slot (`evidence`).
+    /// The encoded message in which the primary signed its assignment of this slot, kept as possible proof of
+    /// equivocation (`evidence`). Empty until that signature arrives.
     pub said: Body,
     /// In this view, the slot was assigned a batch that only its client's MACs authenticate (`client_macs`).
     pub mac_only: bool,
-    /// This replica cannot authenticate that batch yet.
+    /// This replica cannot authenticate that MAC-only batch yet, and so has not accepted it.
     pub doubted: bool,
     /// The bodies of the logged values have left memory, and only their digests, origins and timestamps
     /// remain. The slot is executed, covered by a snapshot, or will be read back from the log.
@@ -208,6 +215,7 @@ impl Place {
             }
         }
     }
+    /// Whether the value is the one that is assigned, decided, last accepted or last prepared at this slot.
     fn needs(&self, digest: Digest) -> bool {
         let accepted = self.q.last().map(|(q, _)| *q);
         [self.assigned, self.committed, accepted, self.p.map(|(p, _)| p)].contains(&Some(digest))
@@ -258,16 +266,19 @@ impl Place {
 /// The agreement state of all slots above the low watermark.
 #[derive(Clone, Debug)]
 pub(crate) struct Slots {
-    /// The low watermark (h): the newest checkpoint known to be certified, by a quorum of votes or by a
-    /// correct replica's view-change in the new-view. Exactly the votes at and below it are forgotten. It
-    /// only increases.
+    /// The low watermark (h): the newest checkpoint that a quorum is known to have reached, from their votes
+    /// or from a correct replica's view-change in the new-view. The votes at and below it are forgotten, and
+    /// no others. It only increases.
     low: Slot,
     /// The current view agrees on the slots above this one. It is the low watermark, or a later checkpoint
     /// from which the view started.
     base: Slot,
+    /// The number of slots between the watermarks.
     window: u64,
     /// The last slot of this epoch, once that is known. No later slot is open.
     pub fence: Option<Slot>,
+    /// The state of each slot.
+    ///
     /// Invariant: all slots are above the executed slot or `low`, whichever is lower. At most three windows
     /// of them are above `base`: two for the decisions that peers report, and one for a view that is about to
     /// start higher.
@@ -327,8 +338,8 @@ impl Slots {
         place.keep(vote.digest, proposal, wanted);
         self.bytes = self.bytes + place.bytes() - before;
     }
-    /// Frees the logged bodies of a slot that is done. `ExecutedSlots` caches its value for a while, and
-    /// after that only the log has it.
+    /// Frees the logged bodies of a slot that is executed, covered by a snapshot, or can be read back from
+    /// the log. `ExecutedSlots` caches its value for a while, and after that only the log has it.
     pub fn pass(&mut self, slot: Slot) {
         if let Some(place) = self.places.get_mut(slot) {
             let before = place.bytes();

@@ -14,8 +14,9 @@ impl Pbft {
         self.is_primary() && self.draining.is_none()
     }
     /// The replica to which batches should go. During a view change, it is the primary of the view that the
-    /// others are in, because this replica may be the only one that timed out. If that is this replica
-    /// itself, another is chosen, which must learn of the batches in order to time out too.
+    /// others are in, because this replica may be the only one that timed out. If that primary is this
+    /// replica itself, the primary of a later view is chosen, which has to learn of the batches in order to
+    /// time out too.
     pub fn leader(&self) -> Option<NodeId> {
         if !self.is_member() {
             return None;
@@ -52,8 +53,7 @@ impl Pbft {
     pub fn low_watermark(&self) -> Slot {
         self.slots.low()
     }
-    /// While primary, the last slot once all waiting batches are assigned. Otherwise the newest executed
-    /// slot.
+    /// While primary: the slot that the last waiting batch will get. Otherwise the newest executed slot.
     pub(crate) fn last(&self) -> Slot {
         if self.is_primary() { Slot(self.newest().0 + self.schedule.len() as u64) } else { self.executed }
     }
@@ -68,11 +68,11 @@ impl Pbft {
     pub fn held(&self) -> (usize, usize) {
         (self.slots.count() + self.ahead.len(), self.requests.len())
     }
-    /// Returns the bytes of the executed values in memory, the bytes of the values assigned or scheduled
-    /// after the new-view, and the size of the largest of the latter. Reconfiguration requests are not
-    /// counted, because they are exempt from the limits.
+    /// Returns three sizes in bytes: the executed values in memory, the values assigned or scheduled after
+    /// the new-view, and the largest of the latter. Reconfiguration requests are not counted, because they
+    /// are exempt from the limits.
     pub fn held_bytes(&self) -> (usize, usize, usize) {
-        let open = self.slots.above(self.begun).flat_map(|(_, place)| &place.values);
+        let open = self.slots.above(self.carried_over).flat_map(|(_, place)| &place.values);
         let open = open.map(|(_, Proposal { entry, .. })| (entry.origin, &entry.body));
         let values = open.chain(self.schedule.iter().map(|batch| (batch.origin, &batch.body)));
         let bytes = values.filter(|(origin, _)| origin.node != OPERATOR).map(|(_, body)| body.len());
@@ -97,7 +97,7 @@ impl Pbft {
     pub fn set_log_space(&mut self, log_space: LogSpace) {
         self.log_space = log_space;
         if log_space == LogSpace::Enough {
-            self.passed_on_at = None;
+            self.resigned_at = None;
             self.requests.refused_at = KEPT_NOW;
         }
     }

@@ -28,7 +28,9 @@ const LASTING: u32 = 8;
 pub(crate) struct ViewTimeout {
     /// The current timeout. Invariant: `usual <= span <= longest`.
     span: Duration,
+    /// The timeout without backoff.
     usual: Duration,
+    /// The upper limit of the backoff.
     longest: Duration,
     /// The timeout when a value was last executed.
     proven: Duration,
@@ -82,6 +84,8 @@ impl ViewTimeout {
     pub fn rest(&mut self, now: Instant) {
         self.shorten(now, self.proven);
     }
+    /// Halves the timeout once for each `LASTING` timeouts that have passed in this view, but not below
+    /// `least`.
     fn shorten(&mut self, now: Instant, least: Duration) {
         self.has_worked = true;
         while least < self.span && self.has_lasted(now) {

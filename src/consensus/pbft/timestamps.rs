@@ -16,16 +16,21 @@ use std::time::Duration;
 /// `n - f` replicas, each view still lasts this long.
 const LAG_TOLERATED: Duration = Duration::from_secs(10);
 
-/// The speed of `LogTime::bound`, in percent of real time. It exceeds the speed at which primaries advance
-/// the time in that situation (`replica::log_time`).
+/// The speed of `LogTime::bound`, in percent of real time. While the log's time is ahead of the clocks,
+/// primaries advance it more slowly than this (`replica::log_time`), so their timestamps stay within the
+/// bound.
 const BOUND_SPEED: u64 = 95;
 
-/// Lets the log's time advance while it is ahead of the clocks, as after all clocks were wrong together and
-/// then corrected.
+/// Lets the log's time, which is the timestamp of the last executed entry, advance while it is ahead of the
+/// clocks. That happens after all clocks were wrong together and then corrected.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogTime {
-    /// Runs from the executed timestamp less the allowed skew. So a timestamp that a correct backup accepts raises no other backup's bound
-    /// above its own, and a Byzantine primary cannot push time forward step by step.
+    /// A substitute clock for checking timestamps: a backup accepts them up to the allowed skew above this or
+    /// the wall clock, whichever is later.
+    ///
+    /// It runs on from the executed timestamp minus the allowed skew. Because of that subtraction, a
+    /// timestamp that one correct backup accepts cannot raise another backup's bound above the first one's.
+    /// So a Byzantine primary cannot push time forward step by step.
     bound: ContinuedClock,
     /// The value of `bound` at the last clock input.
     bound_now: Stamp,
@@ -76,15 +81,15 @@ impl Pbft {
         }
         // Values from the new-view may have later timestamps, because the primary need not know those values.
         // Execution keeps timestamps from decreasing.
-        if self.begun < entry.slot.prev() && entry.stamp < before {
+        if self.carried_over < entry.slot.prev() && entry.stamp < before {
             return Err(FaultKind::StampFalls { slot: entry.slot });
         }
         Ok(())
     }
 
-    /// Compares the group's time with the local clock as of `accepted`, when the slot that was just executed
-    /// was accepted. Only executed slots count, because a fresh timestamp in a slot far ahead does not
-    /// advance the time.
+    /// After a slot is executed, records whether the group's time lags behind what the local clock showed at
+    /// `accepted`, when that slot was accepted. Only executed slots count, because a fresh timestamp in a
+    /// slot far ahead does not advance the time.
     pub(super) fn watch_time(&mut self, now: Instant, accepted: Instant) {
         let clock = self.clock.0.saturating_sub(now.since(accepted).as_millis() as u64);
         let lags = self.options.clock_skew_max_ms < clock.saturating_sub(self.stamp.0);

@@ -40,10 +40,10 @@ impl Pbft {
     /// The snapshots above the executed slot that `f + 1` replicas, and so a correct one, have signed, with
     /// their possible sources. Newest first.
     fn certified(&self) -> Vec<Offer> {
-        let said: Vec<(Vote, NodeId)> = self.checkpoints.votes_above(self.executed).collect();
-        let votes_for = |vote: &Vote| said.iter().filter(|(other, _)| other == vote).count();
+        let votes: Vec<(Vote, NodeId)> = self.checkpoints.votes_above(self.executed).collect();
+        let votes_for = |vote: &Vote| votes.iter().filter(|(other, _)| other == vote).count();
         let offer = |(state, source)| Offer { state, term: Term::ZERO, source };
-        let mut certified: Vec<Offer> = said
+        let mut certified: Vec<Offer> = votes
             .iter()
             .filter(|(vote, _)| self.quorum.weak() <= votes_for(vote))
             .copied()
@@ -92,6 +92,7 @@ impl Pbft {
         }
     }
 
+    /// Sends a snapshot chunk that has been read from disk, and starts on that peer's next request.
     pub(super) fn fetched(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
         let newest = self.shippable().unwrap_or_default();
         if let Some((from, next)) = self.transfer.uploads.send::<Message>(job, found, newest, out) {
@@ -109,9 +110,9 @@ impl Pbft {
     /// Continues from a snapshot that the store has installed.
     ///
     /// Its checkpoint is stable only if a quorum has reached it, as shown by a correct replica's status or an
-    /// epoch certificate. Otherwise this replica just votes for it. If only `f + 1` replicas have reached it,
-    /// their view-changes may not suffice to start a view there. Treating it as stable would make this
-    /// replica's view-change rule out an earlier start too.
+    /// epoch certificate. Otherwise this replica just votes for it. If only `f + 1` replicas have reached the
+    /// checkpoint, their view-changes may not suffice to start a view there. A view must then start from an
+    /// earlier checkpoint, which this replica's view-change would rule out if it called this one stable.
     pub(super) fn installed(
         &mut self,
         now: Instant,

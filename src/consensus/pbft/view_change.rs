@@ -63,7 +63,8 @@ pub(super) struct ViewChangeState {
     pub entered: Instant,
     /// How many views this replica has asked for since its start.
     pub count: u64,
-    /// See `ProtocolExt::take_failed_primaries`.
+    /// The primaries whose views this replica has left without their having resigned, since the node last
+    /// asked (`ProtocolExt::take_failed_primaries`).
     pub failed: quorate_core::base::NodeSet,
 }
 
@@ -113,7 +114,9 @@ impl ViewChangeState {
 }
 
 impl Pbft {
-    /// "It stops accepting messages (other than checkpoint, view-change, and new-view messages) and multicasts a view-change."
+    /// Leaves the current view, and asks for view `to` or the first later one that is not skipped. A replica
+    /// then "stops accepting messages (other than checkpoint, view-change, and new-view messages) and
+    /// multicasts a view-change". This also adjusts the timeout, and logs the view-change before sending it.
     pub(super) fn leave(&mut self, now: Instant, to: View, out: &mut Outbox) {
         assert!(self.view < to);
         let to = self.first_usable_view(to);
@@ -232,10 +235,10 @@ impl Pbft {
     pub(super) fn resign(&mut self, now: Instant, out: &mut Outbox) {
         let pause = self.options.request_timeout_max;
         let passes_on =
-            self.log_space != LogSpace::Enough && self.passed_on_at.is_none_or(|at| pause <= now.since(at));
+            self.log_space != LogSpace::Enough && self.resigned_at.is_none_or(|at| pause <= now.since(at));
         let resigns = self.draining.is_some() || self.early == Early::Forgotten || passes_on;
         if resigns && self.is_primary() && 1 < self.members.len() {
-            self.passed_on_at = Some(now);
+            self.resigned_at = Some(now);
             self.leave(now, self.view.next(), out);
         }
     }
@@ -247,14 +250,16 @@ impl Pbft {
         self.changing.is_deserted = has_waited && !self.active && self.changing.deadline.is_none();
     }
 
-    /// The primary of the next view that is not skipped.
+    /// The primary of the next view that is not skipped. The views of replicas that are proven faulty are
+    /// skipped.
     pub(crate) fn heir(&self) -> NodeId {
         self.primary_of(self.first_usable_view(self.view.next()))
     }
 
     /// Steps down at an operator's request. The view number determines the primary, so only the next view's
     /// primary can take over, and it must be alive. This happens at most once per maximum timeout: every node
-    /// has the token for such requests, so a Byzantine node could otherwise cause endless handovers.
+    /// has the admin token that authorises such requests, so a Byzantine node could otherwise cause endless
+    /// handovers.
     pub(super) fn hand_over(&mut self, now: Instant, to: Option<NodeId>, out: &mut Outbox) {
         let pause = self.options.request_timeout_max;
         if self.handed_over_at.is_some_and(|at| now.since(at) < pause) {
@@ -326,12 +331,12 @@ impl Pbft {
     }
 
     /// As the new primary, begins the view if the view-changes determine its start and all chosen values are
-    /// available (A3). Otherwise requests the missing values, from `ask` if given.
+    /// available (the paper's condition A3). Otherwise requests the missing values, from `ask` if given.
     pub(super) fn try_begin(&mut self, now: Instant, ask: Option<NodeId>, out: &mut Outbox) {
         if self.active || self.primary() != self.me || self.changing.own(self.me).is_none() {
             return;
         }
-        let Some((changes, choice)) = self.beginning() else { return };
+        let Some((changes, choice)) = self.select_changes() else { return };
         if self.awaits_more_changes(&changes, &choice) {
             return;
         }
@@ -383,10 +388,11 @@ impl Pbft {
         self.changing.missing.binary_search(&vote).is_ok()
     }
 
-    /// Selects the view-changes for this replica's new-view, and returns them with the resulting choice. It
-    /// takes all of them unless they exceed the size of a record, and then omits the largest that the choice
-    /// does not need. A quorum of correct ones always fits (`Options::fitted`).
-    fn beginning(&self) -> Option<(Vec<&Change>, Choice)> {
+    /// Selects the view-changes for this replica's new-view. Returns them with the resulting `Choice`: the
+    /// view's starting checkpoint and the values for the slots above it. It takes all view-changes unless
+    /// they exceed the size of a log record, and then omits the largest that the choice does not need. A
+    /// quorum of correct ones always fits (`Options::fitted`).
+    fn select_changes(&self) -> Option<(Vec<&Change>, Choice)> {
         let choose = |changes: &[&Change]| choose(changes, self.quorum, self.options.window);
         let mut changes: Vec<&Change> =
             self.changing.changes.values().filter(|c| c.view == self.view).collect();
@@ -411,11 +417,13 @@ impl Pbft {
         bytes + self.options.cosignature_bytes(changes.len()) <= self.options.new_view_bytes_max
     }
 
-    /// Whether to wait for more view-changes, which may allow an older starting checkpoint. The correct
-    /// replicas that have not passed a checkpoint determine all later slots. So only a false claim can block
-    /// that start, and further correct view-changes outweigh it. With a later checkpoint, which perhaps only
-    /// one correct replica has reached, the others could not follow. The wait is limited, because no more
-    /// view-changes may come.
+    /// Whether to wait for more view-changes, which may allow an older starting checkpoint.
+    ///
+    /// An older one is better: perhaps only one correct replica has reached the later checkpoint, and the
+    /// others could not continue from it. The view-changes of the correct replicas that have not passed the
+    /// older checkpoint determine the values of all slots above it. So only a Byzantine replica's false claim
+    /// can block a start there, and further correct view-changes outweigh that claim. The wait is limited,
+    /// because no more view-changes may come.
     fn awaits_more_changes(&self, changes: &[&Change], choice: &Choice) -> bool {
         let is_oldest = new_view::oldest(changes, self.quorum) == Some(choice.checkpoint.slot);
         self.changing.grace_until.is_some() && !is_oldest && changes.len() < self.members.len()
@@ -510,16 +518,16 @@ impl Pbft {
         self.changing.changes.retain(|_, change| view < change.view);
         let Choice { checkpoint, values } = choice;
         self.begin_above(checkpoint, is_certified, out);
-        self.begun = values.last().map_or(checkpoint.slot, |vote| vote.slot);
-        self.bound = self.begun.min(self.slots.high());
-        self.assigned = self.begun.max(self.slots.base());
+        self.carried_over = values.last().map_or(checkpoint.slot, |vote| vote.slot);
+        self.bound = self.carried_over.min(self.slots.high());
+        self.assigned = self.carried_over.max(self.slots.base());
         self.assigned_timestamp = self.stamp;
-        self.assign_begun(now, values, out);
+        self.assign_new_view_values(now, values, out);
     }
 
     /// Assigns the new-view's values to their slots, and accepts those that are known and within the
     /// watermarks.
-    fn assign_begun(&mut self, now: Instant, values: Vec<Vote>, out: &mut Outbox) {
+    fn assign_new_view_values(&mut self, now: Instant, values: Vec<Vote>, out: &mut Outbox) {
         let mut missing = Vec::new();
         for vote in values {
             if vote.slot <= self.slots.base() {
@@ -575,13 +583,14 @@ impl Pbft {
 
     /// Accepts the new-view's values above the old high watermark once the watermark has risen.
     pub(super) fn accept_after_window_moved(&mut self, now: Instant, out: &mut Outbox) {
-        let reach = self.begun.min(self.slots.high());
+        let reach = self.carried_over.min(self.slots.high());
         if self.active && self.bound < reach {
             self.bound = reach;
-            self.accept_the_rest(now, out);
+            self.accept_remaining_assignments(now, out);
         }
     }
 
+    /// Whether the view-change is from a member, is plausible and is validly signed.
     fn is_change_valid(&self, change: &Change) -> bool {
         let Options { window, checkpoint_every, .. } = self.options;
         self.members.contains(&change.node)

@@ -75,6 +75,8 @@ impl Raft {
         self.owe_acknowledgement(from, round, is_question);
     }
 
+    /// Schedules an acknowledgement for the end of the turn. `is_question` means that the leader's append had
+    /// no entries, so the leader only wants the reply.
     pub(super) fn owe_acknowledgement(&mut self, from: NodeId, round: u64, is_question: bool) {
         let earlier = self.acknowledgement.filter(|a| a.to == from);
         let earlier_round = earlier.map_or(self.round_echoed, |a| a.round);

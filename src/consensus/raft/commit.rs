@@ -86,6 +86,8 @@ impl Raft {
         out.commit(entry);
     }
 
+    /// Starts a disk read of the next committed entries, unless one is running or the store is still too far
+    /// behind.
     fn fetch_decided(&mut self, out: &mut Outbox) {
         if self.catch_up.job.is_some() || self.applied < self.catch_up.resume {
             return;

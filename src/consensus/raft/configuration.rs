@@ -22,8 +22,8 @@ pub(super) struct Configurations {
 }
 
 impl Configurations {
-    /// The configurations of a replica before its first entry. `start` is a later, committed membership for a
-    /// joining replica, or the initial one.
+    /// The configurations of a replica before its first entry. `initial` has the group's first members.
+    /// `start` is their membership, or a later, committed one for a joining replica.
     pub fn new(initial: NodeSet, start: Option<Membership>) -> Configurations {
         let is_ahead_of_log = start.as_ref().is_some_and(|start| 0 < start.epoch);
         let start = start.filter(|start| is_ahead_of_log || !start.witnesses.is_empty());
@@ -60,6 +60,8 @@ impl Configurations {
         self.push(Configuration::new(entry.slot, reconfig.membership));
         true
     }
+    /// Adds a configuration from the log. A newer one becomes pending, which proves that the previous pending
+    /// one is committed. One that equals `committed` shows that the log has reached it.
     fn push(&mut self, next: Configuration) {
         if self.committed.epoch < next.epoch {
             if let Some(previous) = self.pending.replace(Box::new(next)) {

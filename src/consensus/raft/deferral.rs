@@ -22,18 +22,21 @@ const BACKLOG_APPENDS: usize = 2;
 /// shorter.
 const DELAY_PART: u32 = 6;
 const DELAY_MAX: Duration = Duration::from_millis(8);
-/// A follower whose clients have waited for one of this many recent slots probably has more clients waiting.
+/// If a follower's clients have waited for a slot at most this far below the commit index, it probably has
+/// more clients waiting, and is not deferred.
 const WANTED_SLOTS: u64 = 64;
 
 /// The followers from which the leader holds entries back.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Deferred {
     followers: NodeSet,
+    /// When these followers get their backlog at the latest.
     pub until: Instant,
 }
 
 impl Raft {
-    /// Decides which followers get no entries in this turn, and returns those of the previous turn.
+    /// Decides which followers get no entries in this turn (one batch of inputs), and returns those of the
+    /// previous turn. `beat` means that a heartbeat is due, which ends all deferral.
     pub(super) fn defer_followers(&mut self, now: Instant, beat: bool) -> Option<Deferred> {
         let before = self.deferred;
         let is_due = beat || before.is_some_and(|deferred| deferred.until <= now);
@@ -44,7 +47,9 @@ impl Raft {
         before
     }
 
-    /// The bytes of entries that the next append to `follower` may have. `None` if it is deferred.
+    /// The maximum bytes of entries in the next append to `follower`, or `None` if it is deferred. `before`
+    /// has the followers that were deferred in the previous turn, whose backlog may be larger than a usual
+    /// append.
     pub(super) fn append_bytes_for(&self, follower: NodeId, before: Option<Deferred>) -> Option<usize> {
         let is_among = |deferred: Option<Deferred>| deferred.is_some_and(|d| d.followers.contains(follower));
         let usual = self.options.append_bytes_max;
@@ -52,6 +57,7 @@ impl Raft {
         (!is_among(self.deferred)).then_some(if is_among(before) { backlog } else { usual })
     }
 
+    /// Whether the load is heavy, and no membership change or leadership transfer is running.
     fn may_defer(&self) -> bool {
         let is_large = |len: usize| self.options.append_bytes_max.div_ceil(LARGE_PART) <= len;
         let is_loaded = self.deferred.is_some()

@@ -30,7 +30,8 @@ impl Raft {
 
     /// Whether this replica ignores candidates: "If a server receives a RequestVote request within the
     /// minimum election timeout of hearing from a current leader, it does not update its term or grant its
-    /// vote" (4.2.3). A leader always does, and steps down only through `check_quorum`.
+    /// vote" (4.2.3). A leader always ignores them, and steps down only through `check_quorum`. So does a
+    /// follower whose promise for a leader's lease still lasts.
     pub(super) fn ignores_candidates(&self, now: Instant) -> bool {
         let lease = self.options.election_min * self.pacing.factor(now);
         let hears =
@@ -69,7 +70,9 @@ impl Raft {
         out.send(Target::Others, message);
     }
 
-    /// "To begin an election, a follower increments its current term and transitions to candidate state" (3.4).
+    /// "To begin an election, a follower increments its current term and transitions to candidate state"
+    /// (3.4). `transfer` means that the leader has asked for this election, so voters that still hear from it
+    /// must not ignore the request.
     pub(super) fn campaign(&mut self, now: Instant, transfer: bool, out: &mut Outbox) {
         assert_ne!(self.role, Role::Leader);
         self.enter_term(now, self.term.next(), Some(self.me), out);
@@ -228,7 +231,9 @@ impl Raft {
         }
     }
 
-    /// Whether a leader drops a message of a later term, because its sender does not lead and a quorum may still follow this replica.
+    /// Whether the leader drops a message of a later term instead of stepping down. It does so if the sender
+    /// is not a leader, and a quorum may still follow this replica. The term is remembered in `renewal`, and
+    /// `renew` enters it later.
     pub(super) fn postpones_term(
         &mut self,
         now: Instant,
@@ -264,7 +269,9 @@ impl Raft {
         true
     }
 
-    /// Enters the postponed term, and runs for the next one if a quorum has kept answering. Followers vote for their own leader at once.
+    /// Enters the term that `postpones_term` has put off. If a quorum has kept answering, this replica at
+    /// once campaigns for the term after it. Its followers vote for their own leader without waiting for a
+    /// timeout.
     pub(super) fn renew(&mut self, now: Instant, out: &mut Outbox) {
         let Some((term, renewal)) = self.renewal.filter(|(_, renewal)| renewal.is_due(now, &self.options))
         else {

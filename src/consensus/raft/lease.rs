@@ -37,19 +37,22 @@ pub(super) struct Lease {
     /// older than the request, so the promise waits for a fresh reading of the host's clock.
     requested: Option<(Term, Instant)>,
     /// Only at the leader, from the first lease read of its term.
-    held: Option<Box<Held>>,
-    /// The last term in which this replica told a follower to campaign.
+    held: Option<Box<LeaderLease>>,
+    /// The last term in which this replica, as leader, told a follower to campaign. It uses no lease in that
+    /// term.
     forfeited: Term,
 }
 
+/// The leader's lease, and the reads that want to use it.
 #[derive(Clone, Debug, Default)]
-struct Held {
+struct LeaderLease {
     /// The reads of this turn. They wait for a fresh reading of the host's clock.
     askers: Vec<Asker>,
     /// At most one for each follower.
     promises: Vec<Promise>,
     /// The lease is renewed until then, so that it outlasts the gaps between reads.
     wanted_until: Instant,
+    /// When the leader next asks its followers for promises.
     renew_at: Instant,
 }
 
@@ -73,7 +76,9 @@ impl Lease {
 
 /// The follower's side.
 impl Raft {
-    /// See [`ProtocolExt::allow_leases`](crate::ProtocolExt::allow_leases).
+    /// Lets this replica make promises from now on
+    /// ([`ProtocolExt::allow_leases`](crate::ProtocolExt::allow_leases)). If it has run before, it first
+    /// waits out any promise that it may have made before the restart.
     pub(super) fn start_promising(&mut self, now: Instant) {
         self.reads.lease.is_allowed = true;
         if self.term != Term::ZERO && !canary::on(Canary::LeasePromiseForgotten) {
@@ -156,13 +161,16 @@ impl Raft {
         }
     }
 
-    /// See [`ProtocolExt::needs_read_clock`](crate::ProtocolExt::needs_read_clock).
+    /// Whether this replica holds a lease or has been asked for a promise, and so needs the host to read its
+    /// clock ([`ProtocolExt::needs_read_clock`](crate::ProtocolExt::needs_read_clock)).
     #[inline]
     pub(super) fn has_lease_work(&self) -> bool {
         self.reads.lease.held.is_some() || self.reads.lease.requested.is_some()
     }
 
-    /// See [`ProtocolExt::serve_leased`](crate::ProtocolExt::serve_leased).
+    /// Answers the waiting reads if the lease is valid at `clock`, and otherwise queues them for a round of
+    /// heartbeats. Then asks for new promises if that is due. Without a `clock` the lease is not used
+    /// ([`ProtocolExt::serve_leased`](crate::ProtocolExt::serve_leased)).
     pub(super) fn use_lease(&mut self, clock: Option<ReadClock>, counts: &mut LeaseCounts, out: &mut Outbox) {
         let Some(mut held) = self.reads.lease.held.take() else { return };
         let clock = clock.filter(|_| self.reads.lease.forfeited != self.term);
@@ -185,7 +193,8 @@ impl Raft {
         self.reads.lease.held = Some(held);
     }
 
-    fn is_leased(&self, held: &Held, clock: ReadClock) -> bool {
+    /// Whether the promises that have not expired at `clock` form a quorum.
+    fn is_leased(&self, held: &LeaderLease, clock: ReadClock) -> bool {
         let lasting = held.promises.iter().filter(|p| clock.earliest_within(p.duration) < p.asked);
         let promised: NodeSet = lasting.map(|promise| promise.from).collect();
         self.has_quorum(|peer| promised.contains(peer.id))

@@ -39,6 +39,7 @@ impl Mark {
 #[derive(Clone, Debug)]
 pub struct LogCache {
     compacted: Mark,
+    /// The last entry that is not in memory.
     base: Mark,
     /// Invariant: consecutive from `base.slot + 1`, and terms and timestamps never decrease.
     entries: VecDeque<Entry>,
@@ -93,9 +94,11 @@ impl LogCache {
     pub(crate) fn grown(&self) -> u64 {
         self.grown
     }
-    /// How many entries of the recent size count as `entries` of ordinary size. It is at least 1. With a
-    /// small snapshot the ordinary size is smaller, because a follower can fetch that snapshot cheaply, and
-    /// every start reads the retained entries.
+    /// Scales down a limit of `entries` entries if the recent entries are larger than ordinary ones, so that
+    /// it covers about the same number of bytes. The result is at least 1.
+    ///
+    /// The ordinary size is smaller if the snapshot is small, because a follower can fetch that snapshot
+    /// cheaply, and every start reads the retained entries.
     pub(super) fn scaled(&self, entries: u64, snapshot_bytes: u64) -> u64 {
         let ordinary = (snapshot_bytes / 1024).clamp(ORDINARY_BYTES_MAX / 8, ORDINARY_BYTES_MAX);
         entries.div_ceil((self.mean_bytes + ordinary / 2).max(ordinary) / ordinary)

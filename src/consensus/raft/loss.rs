@@ -2,10 +2,10 @@
 //! `log.durability = "none"` or a start from an older copy of its directory.
 //!
 //! The commit index in a heartbeat never exceeds what the follower has acknowledged, so the follower can
-//! detect the loss. It reports a conflict at slot zero, where no real conflict can be, and which release
-//! 0.1.0 ignores. The leader then resets its progress for that follower. Until the follower has the lost
-//! entries again, it does not campaign, and votes only for a candidate that must hold them. It may also have
-//! lost a vote, which nothing here repairs, so a node with a durable log stops instead.
+//! detect the loss. It reports a conflict at slot zero, where no real conflict can be. The leader then resets
+//! its progress for that follower. Until the follower has the lost entries again, it *abstains*: it does not
+//! campaign, and votes only for a candidate that must hold them. It may also have lost the record of a vote,
+//! which nothing here repairs. So if its log is configured to be durable, the node stops instead.
 
 use super::Raft;
 use crate::{Outbox, Target};
@@ -18,6 +18,7 @@ impl Raft {
         self.lacked.1 != Slot::ZERO
     }
 
+    /// Whether this replica has not yet recovered the entries that it lost.
     pub(super) fn abstains(&self) -> bool {
         self.commit < self.lacked.1
     }

@@ -1,10 +1,11 @@
 //! Raft membership changes (thesis 4): which requests a leader accepts, how it leaves a joint configuration,
 //! and how members depart.
 //!
-//! A configuration is an operator batch whose body holds the whole next `Membership`, and each one is a new
-//! epoch. A core uses a configuration as soon as it is appended, and drops it if its entry is truncated. The
-//! applier records it at its slot, so snapshots carry it. The node must refuse requests below feature level
-//! 3.
+//! A configuration is a log entry from the operator whose body holds the whole next `Membership`, and each
+//! one starts a new epoch. A core uses a configuration as soon as it is appended, and drops it if its entry
+//! is truncated. The state machine records it at its slot, so snapshots carry it. The *host*, which is the
+//! node that drives this core, must refuse requests below feature level 3. In a joint configuration,
+//! `outgoing` are the old voters and `incoming` the new ones.
 //!
 //! A leader notices a failed voter only after a timeout. So it appends a joint configuration only when a
 //! quorum of it has answered after the request arrived, and otherwise drops the request at that timeout. The
@@ -48,7 +49,8 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// Whether the commit index must wait for the new voters (`witness`).
+    /// Whether the new voters include a witness. The commit index then stands still until they have caught up
+    /// (`witness`).
     pub(super) fn pauses_commits(&self) -> bool {
         self.configuration.data_voters() != self.configuration.incoming
     }
@@ -83,7 +85,8 @@ impl Raft {
     pub(super) fn has_quorum(&self, counts: impl Fn(&Progress) -> bool) -> bool {
         self.is_quorum(self.with_followers(counts))
     }
-    /// The highest value that a quorum has reached.
+    /// The highest value that a quorum has reached. `own` is this replica's value, and `of` returns a
+    /// follower's.
     #[inline]
     pub(super) fn quorum_value<T: Ord + Copy + Default>(&self, own: T, of: impl Fn(&Progress) -> T) -> T {
         let majority_value = |voters: NodeSet| {
@@ -142,8 +145,10 @@ impl Raft {
         };
         is_position && is_heard
     }
-    /// Whether to ignore a message because this replica has no term yet. A deposed leader may still list an earlier holder of its
-    /// position as a voter, and would count its answers. The term of a leader that knows of this holder rules that out.
+    /// Whether to ignore a message because this replica has taken over a position and has not been welcomed
+    /// yet. A deposed leader may still list the earlier holder of that position as a voter, and would count
+    /// this replica's answers. `Welcome` comes from a leader that knows the new holder, and its term makes
+    /// this replica reject all older leaders.
     #[inline]
     pub(super) fn awaits_welcome(&self, message: &Message) -> bool {
         let welcome = Signal::Welcome { generation: self.generation };
@@ -212,11 +217,13 @@ impl Raft {
         if next.incoming == now.incoming { Ok(()) } else { self.check_witnessed_entries(next) }
     }
 
+    /// Whether the follower is connected, and has replied recently or is quiescent.
     fn answers(&self, p: &Progress) -> bool {
         let is_heard = self.now.since(p.heard) <= self.quorum_timeout(self.now);
         (is_heard || self.quiescence.has_quiesced(p.id)) && self.linked.is_none_or(|it| it.contains(p.id))
     }
-    /// A new leader gives every follower a full timeout, so only one that has acknowledged something is known to be alive.
+    /// Whether the follower is known to be alive. A new leader counts every follower as just heard from, so
+    /// the follower must also have acknowledged something.
     pub(super) fn is_reachable(&self, p: &Progress) -> bool {
         self.answers(p) && p.matched != Slot::ZERO
     }

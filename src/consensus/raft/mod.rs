@@ -6,7 +6,9 @@
 //!
 //! A *slot* is a log index. A *turn* is one batch of inputs, which `settle` ends. The *store* is the state
 //! machine, which applies committed entries asynchronously. The *host* is the node that drives this core. A
-//! *ticket* numbers a log record, so that a message can wait until the record is durable.
+//! *ticket* numbers a log record, so that a message can wait until the record is durable. A *round* is one
+//! exchange of heartbeats that confirms the leadership for reads. A *canary* is a deliberate bug that tests
+//! switch on.
 //!
 //! # Modules
 //! - `log_cache`, `writes`: the log in memory, and how far it is durable.
@@ -108,9 +110,11 @@ pub struct Raft {
     me: NodeId,
     /// Distinguishes this member from earlier members that had the same position (`me`).
     generation: u32,
-    /// See `Entry::memory_mib_max`.
+    /// The store's memory limit, which this replica writes into its entries while it leads
+    /// (`Entry::memory_mib_max`).
     memory_mib_max: u32,
-    /// See `ProtocolExt::trim_log`.
+    /// From the next snapshot on, the log keeps no entries up to this slot for lagging followers
+    /// (`ProtocolExt::trim_log`).
     trimmed: Slot,
     /// The next snapshot logs the compaction point even if it has not moved. After a start, the log on disk
     /// may still hold entries below it.
@@ -162,13 +166,15 @@ pub struct Raft {
     election_at: Instant,
     /// The current randomised election timeout.
     election_timeout: Duration,
-    /// The configured `Options::election_min`. No lease promise is longer, because a restarted replica knows
-    /// no other duration.
+    /// The longest time for which this replica promises a leader not to vote for another candidate (`lease`).
+    /// It is the configured `Options::election_min`: after a restart, the replica has forgotten its promises,
+    /// and waits only this long for them to expire.
     promise_max: Duration,
     /// When the current leader was last heard from.
     heard: Option<Instant>,
     /// When the next heartbeat is due. The timer runs while this replica leads.
     heartbeat_at: Instant,
+    /// At the leader: entries whose sending to some followers is postponed (`deferral`).
     deferred: Option<deferral::Deferred>,
 
     /// The followers in ascending order of id, while this replica leads. Otherwise empty.
@@ -177,8 +183,10 @@ pub struct Raft {
     request: Option<Box<membership::Request>>,
     /// While `peers` includes removed members: when they are dropped.
     departure_ends: Option<Instant>,
+    /// At the leader: whether the witnesses get entries, and how far they may have discarded them
+    /// (`witness`).
     witnessing: Witnessing,
-    /// `Some` exactly if this replica is a witness.
+    /// The size of the entries that a witness holds. `Some` exactly if this replica is a witness.
     holdings: Option<Box<Holdings>>,
     /// A heartbeat is due at the end of the turn.
     beat: bool,
@@ -199,7 +207,8 @@ pub struct Raft {
     quiescence: Quiescence,
     pacing: Pacing,
     placement: Placement,
-    /// At the leader: the highest term that another member has shown, until the leader has decided how to answer it.
+    /// At the leader: the highest term that another member has reported, while the leader postpones entering
+    /// it (`postpones_term`).
     renewal: Option<(Term, Renewal)>,
 }
 
@@ -554,6 +563,7 @@ impl Raft {
         }
     }
 
+    /// Handles a finished disk read, which was either for the local store or for a follower.
     fn fetched(&mut self, now: Instant, job: JobId, found: Fetched, out: &mut Outbox) {
         if self.catch_up.job == Some(job) {
             self.catch_up.job = None;

@@ -4,7 +4,8 @@
 //!
 //! Afterwards they are:
 //!
-//! - The first campaign of an idle group starts after `election_min` plus up to 4 × `election_max`.
+//! - The first campaign of an idle group is *deferred*: it starts after `election_min` plus up to 4 ×
+//!   `election_max`.
 //! - While a request waits, it starts after the usual election timeout.
 //! - For later campaigns, and for a follower's wait for its leader, the timeout doubles with each election,
 //!   up to 16 times the usual. It resets after 32 × `election_max` without an election.
@@ -43,14 +44,16 @@ impl Raft {
         }
     }
 
-    /// Allows for a slow answer from the leader, because the same event wakes its other groups.
+    /// Lengthens the timeouts after this replica wakes up. The leader may answer slowly, because the same
+    /// event wakes its node's other groups.
     pub(super) fn expect_load(&mut self, now: Instant) {
         if self.linked.is_some() {
             self.pacing.expect_load(now, &self.options);
         }
     }
 
-    /// Sets the timer for a first campaign. Unless `may_postpone`, a timer that expires sooner stays.
+    /// Sets the timer for a first campaign, earlier if this replica is the preferred leader or a request is
+    /// waiting. Unless `may_postpone`, a timer that expires sooner stays.
     pub(super) fn schedule_election(&mut self, now: Instant, may_postpone: bool) {
         let preference = match self.placement.preferred() {
             Some(preferred) if preferred == self.me && self.transfer.is_eligible() => Preference::Own,

@@ -1,9 +1,14 @@
-//! Leadership returns to the preferred member, so that the leaders of many groups stay spread over the nodes.
+//! Returns Raft leadership to a group's preferred member, so that the leaders of many groups stay spread over
+//! the nodes.
 //!
-//! The preferred member campaigns first, within `election_min`. The others wait 3 to 4 × `election_max` while they have a link to it. If
-//! another member leads, the preferred one sends `Claim` after 3 to 5 s without falling behind, and the leader transfers to it. It does not
-//! claim while it drains, lacks disk space or lacks a linked majority. Each claim doubles the next wait, up to 192 s, until it has led for
-//! a minute. An operator's `Transfer` uses `Appoint` instead of `TimeoutNow`, and the leader chosen that way ignores claims for its term.
+//! The preferred member campaigns first, within `election_min`. The others wait 3 to 4 × `election_max` while
+//! they have a live connection (*link*) to it. If another member leads, the preferred one sends `Claim` after
+//! 3 to 5 s without falling behind, and the leader transfers to it. It does not claim while it drains, lacks
+//! disk space or lacks a linked majority. Each claim doubles the next wait, up to 192 s, until it has led for
+//! a minute.
+//!
+//! An operator's `Transfer` uses `Appoint` instead of `TimeoutNow`. The leader chosen that way is *pinned*:
+//! it ignores claims for its term.
 
 use super::{Raft, Role};
 use crate::Outbox;
@@ -31,8 +36,8 @@ impl Raft {
         self.placement.is_pinned(self.term)
     }
 
-    /// At the end of the preferred member's turn, runs its wait, and asks the leader for a transfer when the
-    /// wait is over.
+    /// Runs at the end of each turn (one batch of inputs). If this replica is the preferred member and has
+    /// waited long enough, it asks the leader for a transfer.
     pub(super) fn claim_leadership(&mut self, now: Instant, out: &mut Outbox) {
         if self.placement.preferred() != Some(self.me) {
             return;
@@ -43,6 +48,7 @@ impl Raft {
         }
     }
 
+    /// Whether this replica is connected, caught up and otherwise able to take over from `leader`.
     fn could_replace(&self, leader: NodeId) -> bool {
         let unapplied = self.commit.0 - self.applied.0;
         !self.is_pinned()

@@ -26,7 +26,7 @@ pub enum Mode {
 pub struct Retention {
     /// All entries above this slot are retained.
     pub above: Slot,
-    /// The retention ends when `LogCache::grown` exceeds this.
+    /// The retention ends when the total bytes appended to the log (`LogCache::grown`) exceed this.
     pub until: u64,
 }
 
@@ -146,8 +146,9 @@ impl Progress {
     }
 
     /// Returns the slot above which the log must be retained for this follower, if it could otherwise be
-    /// compacted up to `up_to`. Retention ends if the follower is silent, or if the retained entries have
-    /// become more expensive than another snapshot.
+    /// compacted up to `up_to`. `grown` is the total bytes appended to the log, and `is_heard` whether the
+    /// follower has replied recently. Retention ends if the follower is silent, or if the retained entries
+    /// have become more expensive than another snapshot.
     pub fn needs_above(&mut self, up_to: Slot, grown: u64, is_heard: bool) -> Option<Slot> {
         self.keeps = self.keeps.filter(|kept| is_heard && grown <= kept.until && self.matched < up_to);
         self.keeps.map(|kept| kept.above.max(self.matched))

@@ -35,7 +35,8 @@ use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Instant, NodeId, NodeSet, Slot, Term};
 use quorate_core::wire::raft::{Message, Signal};
 
-/// A quiescent replica caches at most this many entries, all without a body. A member that missed an election needs just these.
+/// A quiescent replica caches at most this many entries, all without a body. A member that missed an election
+/// lacks only such entries: the new leader's no-ops.
 const EMPTY_ENTRIES_MAX: usize = 2;
 
 /// The state of quiescence. It keeps its default until the first `Input::Links`.
@@ -43,7 +44,7 @@ const EMPTY_ENTRIES_MAX: usize = 2;
 pub(super) struct Quiescence {
     /// The heartbeat or election timer is stopped.
     is_stopped: bool,
-    /// At the end of the last turn, the timer was stopped and nothing was outstanding.
+    /// At the end of the last turn (one batch of inputs), the timer was stopped and nothing was outstanding.
     is_quiescent: bool,
     /// The replica stays awake until then, because of a request.
     busy_until: Instant,
@@ -127,7 +128,8 @@ impl Raft {
         self.hasten_election(now);
     }
 
-    /// Runs before a member's message is processed.
+    /// Runs before a member's message is processed. Wakes this replica, and reacts to a vote request as the
+    /// module header describes.
     pub(super) fn note_message(&mut self, now: Instant, from: NodeId, message: &Message, out: &mut Outbox) {
         if self.role == Role::Leader {
             if matches!(message, Message::ReadIndex { .. }) {
@@ -144,7 +146,8 @@ impl Raft {
         match self.leader {
             // The leader's link is up, but it has stepped down or restarted.
             Some(leader) if leader == from && self.term < term => self.lose_leader(now, out),
-            // The signal promises a campaign when the leader is lost.
+            // // By sending `LeaderAlive`, this replica undertakes to campaign when it loses the leader, so
+            // it must be able to.
             Some(leader)
                 if leader != from
                     && self.ignores_candidates(now)
@@ -174,11 +177,14 @@ impl Raft {
         }
     }
 
-    /// The nodes whose links matter. A leader or a proxy may be unknown to a log that is behind.
+    /// The nodes whose links matter: the members, the leader and `proxy`. The last two may be missing from
+    /// the members if the local log is behind.
     fn contacts(&self) -> NodeSet {
         self.members().or(self.leader.into_iter().chain(self.quiescence.proxy).collect())
     }
 
+    /// Handles `Input::Links`. A leader resumes heartbeats to the peers whose links changed, a follower
+    /// forgets a leader whose link is lost, and a replica without a leader reconsiders an election.
     pub(super) fn set_links(&mut self, now: Instant, mut linked: NodeSet, out: &mut Outbox) {
         linked.remove(self.me);
         let had_majority = self.has_linked_majority();
@@ -211,7 +217,9 @@ impl Raft {
         self.schedule_election(now, was_stopped);
     }
 
-    /// The links of a replica without a leader have changed, so an election that failed may now succeed.
+    /// Reschedules the election of a replica without a leader after its links have changed, because a failed
+    /// election may now succeed. `had_no_chance` means that it had no linked majority before, in which case
+    /// its timer may also be postponed.
     fn retry_election(&mut self, now: Instant, had_no_chance: bool) {
         self.quiescence.proxy = None;
         if self.has_linked_majority() {
@@ -302,8 +310,8 @@ impl Raft {
         }
     }
 
-    /// Asks one follower of an idle leader to quiesce. Returns false if it is linked and behind, and so needs
-    /// ordinary replication.
+    /// Asks one follower of an idle leader to quiesce, if a heartbeat is due (`beat`) or it waits for the
+    /// commit index. Returns false if it is linked and behind, and so needs ordinary replication.
     pub(super) fn quiesce_follower(&mut self, peer: usize, beat: bool, out: &mut Outbox) -> bool {
         let (id, commit) = (self.peers[peer].id, self.commit);
         if self.quiescence.has_quiesced(id) || !self.is_linked(id) {
@@ -333,6 +341,8 @@ impl Raft {
 
 /// The side of followers and candidates, and what all roles share.
 impl Raft {
+    /// Stops this follower's election timer if it has the leader's whole log and no work. Otherwise the
+    /// message counts as a heartbeat. `pinned` means that an operator chose this leader (`placement`).
     fn on_quiesce(
         &mut self,
         now: Instant,
@@ -368,12 +378,13 @@ impl Raft {
         if self.linked.is_none() {
             return false;
         }
-        // The leader may believe that this replica is quiescent, and it sends no vote request that would
-        // correct that.
+        // // The leader may believe that this replica is quiescent. A vote request would correct that, but
+        // this replica may not campaign, so it sends `Wake`.
         if let Some(leader) = self.leader.filter(|leader| self.is_linked(*leader) && !self.may_campaign()) {
             self.signal(leader, Signal::Wake, out);
         }
-        // Even a replica without a majority campaigns once: that tells the members that rely on it that it has no leader.
+        // // Even a replica without a majority campaigns once. Members to which it has sent `LeaderAlive`
+        // learn from the vote request that it has lost its leader.
         let has_campaigned = std::mem::replace(&mut self.quiescence.has_campaigned, true);
         let proxy = self.quiescence.proxy;
         let is_futile = proxy.is_some() || !self.has_linked_majority() || !self.may_campaign();
@@ -414,7 +425,8 @@ impl Raft {
             && self.peers.iter().all(|p| p.fetch.is_none())
     }
 
-    /// Even a small body can keep a whole receive buffer alive, so none stays. The log has them all.
+    /// Frees cached entries and spare capacity. Even a small body can keep a whole receive buffer alive, so
+    /// no body stays in memory. The log on disk has them all.
     fn release_memory(&mut self) {
         self.log.evict(self.writes.slot(), EMPTY_ENTRIES_MAX, 0);
         self.log.shrink();

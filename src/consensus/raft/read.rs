@@ -127,6 +127,8 @@ impl Raft {
         }
     }
 
+    /// Handles a follower's question that may be answered under the leader's lease, without a round of
+    /// heartbeats.
     pub(super) fn on_lease_index(&mut self, now: Instant, from: NodeId, id: u64, out: &mut Outbox) {
         if self.role == Role::Leader {
             self.note_request(now);
@@ -177,6 +179,7 @@ impl Raft {
         }
     }
 
+    /// Answers a read-index request: the read may run once `slot` is applied.
     pub(super) fn grant(&mut self, asker: Asker, slot: Slot, out: &mut Outbox) {
         assert!(slot <= self.commit);
         match asker {

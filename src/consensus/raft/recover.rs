@@ -1,5 +1,9 @@
 //! Restarts a Raft replica from its newest durable snapshot and its log records, in the order in which they
 //! were written (thesis 3.8).
+//!
+//! A witness, which is a voter without data, has no snapshots. It logs *markers* instead: compaction points
+//! with the membership at that slot. A *reset* is a compaction or marker record that also discards all later
+//! entries.
 
 use super::commit::CatchUp;
 use super::configuration::Configurations;
@@ -35,11 +39,11 @@ pub struct Setup {
 pub struct Base {
     /// The cluster that reconfiguration requests must name.
     pub cluster: ClusterId,
-    /// Distinguishes this member from earlier holders of its position. A configuration with another
-    /// generation lists one of those.
+    /// Distinguishes this member from earlier nodes that had the same id (position) in the group. A
+    /// configuration with another generation lists one of those nodes.
     pub generation: u32,
-    /// A committed membership that a joining replica starts with, at every start. It skips older ones, and does not vote until its log
-    /// has reached this one.
+    /// The committed membership that a joining replica is given, at every start. The replica skips older
+    /// memberships in the log, and does not vote until its log has reached this one.
     pub start_membership: Option<Membership>,
     /// The membership state in the snapshot.
     pub snapshot: Members,
@@ -60,7 +64,9 @@ pub struct Replay {
     configurations: Configurations,
     /// The log has a marker, so it is a witness's.
     is_witness: bool,
+    /// The size of the entries above the last marker, which a witness needs.
     holdings: Holdings,
+    /// The limits on the entries that stay in memory: their number, and (`bytes_max`) their size.
     entries_max: usize,
     bytes_max: usize,
 }
@@ -108,6 +114,7 @@ impl Replay {
         Ok(())
     }
 
+    /// Replays a compaction or marker record at `mark`.
     fn raise(&mut self, mark: Mark, reset: bool) {
         self.compacted = Some(mark);
         self.holdings.release(mark.slot, reset);
@@ -123,7 +130,7 @@ impl Replay {
     fn entry(&mut self, entry: Entry) -> Result<(), RecoveryError> {
         // The entries between the compaction point and this first entry were removed by a later compaction,
         // whose record is still to come.
-        let begins = self.is_void() && entry.slot != self.log.last().next();
+        let begins = self.is_empty() && entry.slot != self.log.last().next();
         if begins || entry.slot <= self.log.compacted().slot {
             self.log.reset(Mark { slot: entry.slot.prev(), ..Mark::ZERO });
         } else if entry.slot <= self.log.last() {
@@ -150,7 +157,7 @@ impl Replay {
         let is_known = before.slot == Slot::ZERO
             || self.compacted.is_some_and(|compacted| compacted.slot == before.slot);
         let first = if is_known { before.slot } else { before.slot.next() };
-        if snapshot.slot < first && !self.is_void() {
+        if snapshot.slot < first && !self.is_empty() {
             return Err(RecoveryError::Entries { expected: snapshot.slot.next(), found: before.slot.next() });
         }
         let agrees = self.log.term_at(snapshot.slot) == Some(snapshot.term);
@@ -163,7 +170,7 @@ impl Replay {
         Ok(agrees)
     }
 
-    fn is_void(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.log.compacted().slot == self.log.last()
     }
 }
@@ -221,6 +228,8 @@ impl Raft {
         })
     }
 
+    /// Builds a follower from the replayed state. `owes_reset` means that the log on disk does not match the
+    /// snapshot.
     fn start(setup: Setup, now: Instant, snapshot: Mark, replay: Replay, owes_reset: bool) -> Raft {
         let Setup { me, options, seed, .. } = setup;
         options.check();

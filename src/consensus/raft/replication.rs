@@ -13,8 +13,8 @@ use quorate_core::wire::Entry;
 use quorate_core::wire::raft::{AppendOutcome, Message};
 
 impl Raft {
-    /// At the end of a leader's turn, sends each follower the entries that it lacks, and a heartbeat if one
-    /// is due or awaited.
+    /// Sends each follower the entries that it lacks, and a heartbeat if one is due or awaited. Runs at the
+    /// end of each of the leader's turns (batches of inputs).
     pub(super) fn replicate(&mut self, now: Instant, out: &mut Outbox) {
         assert_eq!(self.role, Role::Leader);
         let beat = std::mem::take(&mut self.beat);
@@ -24,8 +24,9 @@ impl Raft {
                 continue;
             }
             let p = &self.peers[peer];
-            // The first marker makes a replica a witness for good, so it waits until the witness's membership
-            // is committed.
+            // // A witness (a voter without data) gets markers, which are snapshots without content. The
+            // first marker makes a replica a witness for good, so it is not sent until the witness's
+            // membership is committed.
             if p.is_witness
                 && p.marked.0 == Slot::ZERO
                 && !self.configurations.committed().nodes.contains(p.id)
@@ -70,8 +71,8 @@ impl Raft {
         out.send(Target::One(p.id), Message::Heartbeat { term: self.term, commit, round });
     }
 
-    /// Sends the follower's missing entries in appends of `bytes`, as far as the window allows. Returns
-    /// whether an append was sent.
+    /// Sends the follower's missing entries in appends of at most `bytes`, as far as the window allows. With
+    /// `None`, it sends probes and snapshot chunks but no entries. Returns whether an append was sent.
     fn feed(&mut self, now: Instant, peer: usize, bytes: Option<usize>, out: &mut Outbox) -> bool {
         let mut sent = false;
         loop {
@@ -185,6 +186,8 @@ impl Raft {
         }
     }
 
+    /// Handles a heartbeat reply. `lags` means that the follower has not confirmed its log up to the commit
+    /// index that it was sent.
     pub(super) fn on_heartbeat_reply(&mut self, now: Instant, from: NodeId, round: u64, lags: bool) {
         let Some(peer) = self.peer(from) else { return };
         self.peers[peer].hears(now, round);

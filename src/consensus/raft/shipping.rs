@@ -40,7 +40,8 @@ impl Shipping {
             window: CHUNK_WINDOW_BYTES_FIRST,
         }
     }
-    /// Sets the window to what was acknowledged per `timeout`. That exceeds a round trip, so it grows until the link is full.
+    /// Sets the window to the bytes that were acknowledged per `timeout`. The timeout is longer than a round
+    /// trip, so the window grows until the link is full.
     pub(super) fn fit_window(&mut self, now: Instant, timeout: Duration) {
         let (elapsed, bytes) =
             (now.since(self.measured.0), self.acknowledged.saturating_sub(self.measured.1));
@@ -103,6 +104,7 @@ impl Shipping {
 /// A snapshot that is being received from the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Staging {
+    /// The snapshot's slot, term and timestamp.
     pub(super) mark: Mark,
     pub(super) total: u64,
     /// All bytes below this offset have been handed to the host. Invariant: at most `total`.

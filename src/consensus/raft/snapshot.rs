@@ -65,8 +65,8 @@ impl Raft {
         body: Body,
         out: &mut Outbox,
     ) {
-        let (term, worth) = (self.term, total.max(self.options.cache_bytes_max as u64));
-        let until = self.log.grown() + worth;
+        let (term, retained_bytes_max) = (self.term, total.max(self.options.cache_bytes_max as u64));
+        let until = self.log.grown() + retained_bytes_max;
         let p = &mut self.peers[peer];
         let Mode::Snapshot(shipping) = &mut p.mode else { return };
         if shipping.slot.is_none() {
@@ -127,6 +127,8 @@ impl Raft {
 
 /// The follower's side of snapshot transfer.
 impl Raft {
+    /// Handles a snapshot chunk from the leader. Passes it to the host if it is the next in order, and
+    /// replies with the offset that is needed next.
     #[allow(clippy::too_many_arguments)]
     pub(super) fn on_chunk(
         &mut self,
@@ -275,6 +277,7 @@ impl Raft {
         }
     }
 
+    /// Logs a compaction up to `mark`. With `reset`, the record also discards all later entries.
     fn log_compaction(&self, mark: Mark, reset: bool, out: &mut Outbox) {
         let Mark { slot, term, stamp } = mark;
         out.append(Record::Compaction { group: out.group(), slot, term, stamp, reset });

@@ -764,7 +764,7 @@ fn loss(last: u64, term: u64) -> Message {
 
 #[test]
 fn a_follower_that_lost_acknowledged_entries_reports_it_and_abstains_until_it_has_them_again() {
-    // The log is too short, or long enough and of an older term.
+    // // The follower's log is either too short, or long enough but from an older term.
     for held in [1, 3] {
         let mut bed = Bed::follower();
         bed.append(1, (0, 0), 0, &vec![1; held]);

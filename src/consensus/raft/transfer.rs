@@ -1,9 +1,10 @@
 //! Raft's leadership transfer (thesis 3.10). A leader hands over on a graceful shutdown, when its disk is
 //! full, at an operator's request, and when it is removed or is a witness (a voter without data).
 //!
-//! After `ProtocolExt::set_eligible(false)`, a leader asks each reachable voter with data once to take over,
-//! and keeps serving if none does. An ineligible follower makes no claim, ignores `TimeoutNow` unless a
-//! witness sends it, and campaigns `election_max` later.
+//! An operator can make a replica *ineligible* to lead (`ProtocolExt::set_eligible(false)`). An ineligible
+//! leader asks each reachable voter with data once to take over, and keeps serving if none does. An
+//! ineligible follower does not claim leadership as the preferred member (`placement`), ignores `TimeoutNow`
+//! unless a witness sends it, and campaigns `election_max` later.
 
 use super::{Raft, Role};
 use crate::{Cause, LogSpace, Outbox, Target};
@@ -19,8 +20,8 @@ pub(super) struct Transfer {
     /// At the leader: the pending request for a transfer.
     pending_request: Option<TransferRequest>,
     log_space: LogSpace,
-    /// How many more replicas to ask to take over because the log is running out of space. Each is asked
-    /// once, because it may have no more space.
+    /// How many more replicas to ask to take over because the log is running out of space. Each is asked only
+    /// once, because it may be short of space too.
     offers: u8,
     /// Since when this leader is no longer a voter.
     retired: Option<Instant>,
@@ -40,7 +41,8 @@ struct TransferRequest {
     /// The target, or `None` for the most up-to-date follower.
     to: Option<NodeId>,
     since: Instant,
-    /// An operator asked for it, and not the preferred leader.
+    /// An operator requested the transfer. Otherwise the preferred leader has claimed leadership, or this
+    /// leader is ineligible.
     is_operators: bool,
 }
 
@@ -48,6 +50,8 @@ impl Transfer {
     pub(super) fn drain(&mut self) {
         self.draining = true;
     }
+    /// Records the log's free space. When it gets scarcer, each of the `others` possible successors may be
+    /// asked to take over.
     pub(super) fn set_log_space(&mut self, log_space: LogSpace, others: u8) {
         match log_space.cmp(&self.log_space) {
             Ordering::Less => self.offers = others,
@@ -59,6 +63,7 @@ impl Transfer {
     pub(super) fn begin_term(&mut self, is_witness: bool) {
         (self.is_witness, self.asked) = (is_witness, NodeSet::default());
     }
+    /// Records that this leader is no longer a voter, and must hand over.
     pub(super) fn retire(&mut self, now: Instant) {
         if self.retired.is_none() {
             (self.retired, self.pending_request, self.timeout_now_sent) = (Some(now), None, None);
@@ -152,6 +157,7 @@ impl Raft {
         }
     }
 
+    /// Tells an up-to-date follower to campaign, unless one was told within the last election timeout.
     fn appoint_successor(&mut self, now: Instant, out: &mut Outbox) {
         let (timeout_now_sent, successors) = (self.transfer.timeout_now_sent, self.successors());
         if timeout_now_sent.is_some_and(|(_, at)| now.since(at) < self.options.election_max) {

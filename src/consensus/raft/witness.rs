@@ -1,20 +1,20 @@
 //! Raft witnesses. A witness is a voter without a state machine that the leader lets lag. It acknowledges
-//! only what it holds, so safety is plain Raft's.
+//! only what it holds, so Raft's usual safety argument applies.
 //!
 //! While the voters with data commit by themselves, the witness gets only an occasional *marker*: a committed
 //! slot that a quorum of them holds. It installs a marker like a snapshot without content. When they stall,
-//! it gets whole entries, and keeps them until a marker passes them. If it wins an election with such
-//! entries, it replicates them and transfers leadership.
+//! the leader *feeds* it whole entries, which it keeps until a later marker covers them. If it wins an
+//! election with such entries, it replicates them and transfers leadership.
 //!
 //! The voters with data count as stalled when an entry has waited two heartbeat intervals. Once the witness
 //! holds `witness_bytes_max`, it gets only the entries already proposed, and configurations. The leader
-//! refuses writes as overloaded until the voters with data have a quorum again. A new leader learns of the
-//! limit from the witness's first answer.
+//! refuses writes as overloaded until the voters with data have a quorum again. A new leader learns from the
+//! witness's first answer whether it is at that limit.
 //!
-//! Any replica may compact a committed entry, and a witness can then only be moved past it. So a change to
-//! voters that include a witness begins only when each of their quorums has a holder of every committed
-//! entry. The leader commits nothing while the request waits for that, because a distant voter would
-//! otherwise never reach the commit index under load.
+//! Any replica may compact a committed entry, and a witness that lacks the entry can then only get a marker
+//! beyond it. So a change to voters that include a witness begins only when each of their quorums has a
+//! holder of every committed entry. The leader commits nothing while the request waits for that, because a
+//! distant voter would otherwise never reach the commit index under load.
 
 use super::log_cache::{ENTRY_OVERHEAD, Mark};
 use super::progress::Progress;
@@ -32,7 +32,7 @@ use std::collections::VecDeque;
 const STALL_HEARTBEATS: u32 = 2;
 /// Markers are sent this many heartbeat intervals apart, unless something waits for one. Each costs the witness a write.
 const MARKER_HEARTBEATS: u32 = 20;
-/// The precision with which a witness counts its bytes.
+/// A witness counts the bytes of its entries in runs of about this size.
 const RUN_BYTES: u64 = 64 << 10;
 
 /// The leader's state for serving witnesses.
@@ -41,14 +41,17 @@ pub(super) struct Witnessing {
     /// Whether the voting witnesses currently get whole entries.
     is_feeding: bool,
     /// An entry that a quorum of the voters with data does not hold yet, and since when.
-    watched: Option<(Slot, Instant)>,
-    /// No witness has a higher marker.
+    awaited: Option<(Slot, Instant)>,
+    /// An upper bound on the slot of any witness's marker. A witness may have discarded the entries up to
+    /// here.
     marked: Slot,
 }
 
-/// The bytes of the entries above a witness's marker, as the last slot and the size of consecutive runs. It errs on the high side.
+/// The size of the entries that a witness holds above its marker. It may be too high, because a run is
+/// released only as a whole.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holdings {
+    /// Runs of consecutive entries, each with its last slot and its size.
     runs: VecDeque<(Slot, u64)>,
     bytes: u64,
 }
@@ -62,6 +65,7 @@ impl Holdings {
             None => self.runs.push_back((entry.slot, bytes)),
         }
     }
+    /// Releases the runs up to `marker`, or all of them if the log is `reset`.
     pub(super) fn release(&mut self, marker: Slot, reset: bool) {
         while let Some(&(_, bytes)) = self.runs.front().filter(|(last, _)| reset || *last <= marker) {
             self.bytes -= bytes;
@@ -72,10 +76,11 @@ impl Holdings {
 
 /// The leader's side.
 impl Raft {
-    /// A new leader that needed a witness's vote probably needs its acknowledgements too.
+    /// Starts a new leader's state for witnesses. If it needed a witness's vote, it probably needs the
+    /// witness's acknowledgements too, so it feeds the witness from the start.
     pub(super) fn begin_witnessing(&mut self) {
         let is_feeding = !self.is_quorum(self.votes.without(self.configurations.latest().witnesses));
-        self.witnessing = Witnessing { is_feeding, watched: None, marked: self.log.last() };
+        self.witnessing = Witnessing { is_feeding, awaited: None, marked: self.log.last() };
     }
 
     pub(super) fn is_witness_peer(&self, id: NodeId) -> bool {
@@ -97,7 +102,7 @@ impl Raft {
         }
         let (held, last) = (self.held_with_data(), self.log.last());
         let witnessing = &mut self.witnessing;
-        if let Some((slot, since)) = witnessing.watched {
+        if let Some((slot, since)) = witnessing.awaited {
             let is_late = self.options.heartbeat * STALL_HEARTBEATS <= now.since(since);
             if held < slot {
                 witnessing.is_feeding |= is_late;
@@ -105,7 +110,7 @@ impl Raft {
             }
             witnessing.is_feeding &= is_late && held < last;
         }
-        witnessing.watched = (held < last).then_some((last, now));
+        witnessing.awaited = (held < last).then_some((last, now));
     }
 
     /// Whether only a witness that is at its limit could complete a quorum.
@@ -118,15 +123,17 @@ impl Raft {
         self.witnessing.is_feeding && self.configurations.latest().voters().contains(p.id)
     }
 
-    /// Sends a witness a marker if one is due. Returns whether it should get entries too.
+    /// Sends a witness a marker if one is due. `beat` means that a heartbeat is due. Returns whether the
+    /// witness should get entries too.
     pub(super) fn mark_witness(&mut self, now: Instant, peer: usize, beat: bool, out: &mut Outbox) -> bool {
         let (p, compacted) = (&self.peers[peer], self.log.compacted());
         let (is_fed, committed) = (self.gets_entries(p), self.configurations.committed());
-        // Entries committed without the only witness are on a quorum of the voters with data, but perhaps not
-        // on a quorum of the new voters.
+        // // A witness that lacks committed entries can skip to the commit index: they were committed without
+        // it, so a quorum of the voters with data has them. During a joint configuration, a quorum of the new
+        // voters may not.
         let is_joint = !self.configurations.latest().outgoing.is_empty();
-        let is_passed = (p.next <= self.commit && !is_joint) || canary::on(Canary::MarkerAtCommit);
-        let slot = if is_passed { self.commit } else { self.held_with_data().min(self.commit) };
+        let skips_to_commit = (p.next <= self.commit && !is_joint) || canary::on(Canary::MarkerAtCommit);
+        let slot = if skips_to_commit { self.commit } else { self.held_with_data().min(self.commit) };
         // Entries that have left the log cannot be sent.
         let slot = if p.next <= compacted.slot { slot.max(compacted.slot) } else { slot };
         let lacks = p.next <= slot;
@@ -195,6 +202,7 @@ impl Raft {
         }
     }
 
+    /// Handles the leader's marker: installs it if it is new and plausible, and acknowledges it.
     pub(super) fn on_marker(
         &mut self,
         now: Instant,
@@ -223,6 +231,8 @@ impl Raft {
         self.owe_acknowledgement(from, 0, true);
     }
 
+    /// Logs a marker and compacts the log up to it. With `reset`, the log does not match the marker, and is
+    /// discarded.
     fn install_marker(&mut self, mark: Mark, reset: bool, configuration: Configuration, out: &mut Outbox) {
         if reset {
             self.configurations.cut(Slot::ZERO);

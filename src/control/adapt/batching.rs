@@ -1,4 +1,5 @@
-//! Gives the front ends the batch setting of each class: the configured one, or that of the class's bandit.
+//! Tells the front ends how to batch the commands of each class. The setting is either the configured one, or
+//! the one that the class's tuner, a multi-armed bandit, has chosen.
 
 use super::Tick;
 use quorate_core::base::{GroupId, SortedMap};

@@ -1,4 +1,6 @@
-//! Forecasts the load of this node's clients, and hands the groups that it leads to better placed members.
+//! Forecasts the load of this node's clients, and hands the groups that it leads to members where they would
+//! have a lower latency. A `Site` holds one node's measurements: its round-trip times, its sync time and its
+//! clients' load.
 
 use super::{Tick, positions};
 use quorate_catalog::regions::can_pin_leaders;
@@ -15,16 +17,17 @@ use std::time::Duration;
 const REPORTED_MAX: usize = 256;
 /// A node that is silent for this long is left out.
 const HEARD_WITHIN: Duration = Duration::from_millis(1500);
-/// Each move pauses its group, and has an entry in the audit trail.
+/// The most leadership moves in one period. Each pauses its group, and has an entry in the audit trail.
 const MOVES_PER_PERIOD_MAX: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Leaders {
     forecasts: SortedMap<GroupId, Forecast>,
     sites: BTreeMap<u8, Site>,
+    /// When each node's measurements last arrived.
     heard: SortedMap<u8, Duration>,
-    /// The groups of this node, each with the time at which it became leader or last tried to move
-    /// leadership.
+    /// For each group of this node: the time at which the node became its leader or last tried to move
+    /// leadership, and the state that decides on a move.
     placers: SortedMap<GroupId, (Duration, Placer)>,
 }
 
@@ -88,7 +91,8 @@ impl Leaders {
     }
 }
 
-/// The groups whose leader can be chosen. Their members are trusted, so their reports are too.
+/// The groups whose leader can be chosen. Their protocols trust the members, so the members' measurements are
+/// trusted too.
 fn movable<'a>(tick: &Tick<'a>) -> impl Iterator<Item = &'a Group> + use<'a> {
     tick.groups
         .all

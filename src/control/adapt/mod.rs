@@ -40,8 +40,10 @@ const PERIOD: Duration = Duration::from_micros(PERIOD_US);
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Gossip {
+    /// The node's measurements for the placement of leaders.
     site: Option<Site>,
-    /// The node's share of the next permitted protocol switch, once it has released that share.
+    /// The node's share of the next protocol switch that the operator has permitted in advance, once the node
+    /// has released that share.
     share: Option<String>,
 }
 
@@ -59,7 +61,9 @@ struct Tick<'a> {
     config: &'a Resolved,
     groups: &'a Groups,
     nodes: &'a Membership,
+    /// This node's measurements of its links and its log.
     links: &'a Links,
+    /// The measurements that have arrived in this period.
     windows: &'a [Window],
     peer_gossip: &'a [(u8, Gossip)],
     /// The time since the thread's start, and the length of the period.
@@ -93,6 +97,7 @@ impl Tick<'_> {
     }
 }
 
+/// The groups of a class that have a `Tuning` on this node, each with it.
 pub fn tuned<'a>(
     groups: &'a Groups,
     class: &Class,
@@ -140,10 +145,10 @@ pub fn start(context: &Context) -> std::io::Result<Option<Sender<()>>> {
     };
     let (running, stop) = bounded(0);
     std::thread::Builder::new().name("adapt".into()).spawn(move || {
-        let (mut parts, mut links, begun, mut last) =
+        let (mut parts, mut links, started, mut last) =
             (Parts::default(), Links::default(), Instant::now(), Duration::ZERO);
         while stop.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
-            let now = begun.elapsed();
+            let now = started.elapsed();
             run_period(&host, &mut parts, &mut links, (std::mem::replace(&mut last, now), now));
         }
     })?;

@@ -1,4 +1,5 @@
-//! The file with this node's share of a permitted switch.
+//! Stores this node's *permits* in its data directory. A permit is one member's share of the operator's
+//! advance signature on a future catalog version that switches a class's protocol.
 
 use quorate_replica::groups::permit::Permit;
 use quorate_runtime::fs;

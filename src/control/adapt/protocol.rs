@@ -1,12 +1,14 @@
 //! Takes the next step of a protocol switch that the operator has permitted in advance (`groups::permit`),
-//! once its trigger holds.
+//! once its *trigger*, the condition that the operator has chosen, holds.
 //!
-//! A permit signs future versions of the catalog, with their threshold keys. Each signature is split among
-//! the `n` members, and `n - f` shares restore it.
+//! A *permit* is the operator's signature on a future version of the catalog, including that version's
+//! threshold keys. Each signature is split among the `n` members, and `n - f` shares restore it. A member
+//! *releases* its share by sending it to the others.
 //!
 //! A member releases its share on its own evidence. It also does so when `f + 1` others have, because one of
 //! those is correct. So faulty members cannot restore a signature that the correct ones never get, and keep
-//! it for later. A faulty member can raise the threat level by misbehaving, which only strengthens the class.
+//! it for later. A faulty member can set off the trigger `Threat` by misbehaving, but that switch only
+//! strengthens the class.
 
 use super::Tick;
 use quorate_core::base::{NodeId, NodeSet, lock};
@@ -29,8 +31,10 @@ pub(super) struct Policy {
     publishing: Option<JoinHandle<()>>,
 }
 
+/// The next permitted step, and the progress towards it.
 struct Next {
     permit: Permit,
+    /// This node's observations that bear on the trigger.
     evidence: Evidence,
     /// The genuine shares that were released, by position.
     shares: BTreeMap<u8, String>,
@@ -60,6 +64,8 @@ impl Policy {
         Some(next.permit.share.clone())
     }
 
+    /// Reads the permit for the next version of the catalog, if the catalog has changed or a permit has
+    /// arrived.
     fn load(&mut self, tick: &Tick<'_>) {
         let (catalog, shared) = (&tick.groups.catalog, &tick.host.status.adapt);
         let has_new = shared.has_new_permit.swap(false, Relaxed) && self.next.is_none();
@@ -129,11 +135,14 @@ impl Next {
     }
 }
 
-/// Why the threat level is raised. Posted scores do not count, because a faulty member has the admin token.
+/// Why the trigger `Threat` holds, if it does: a member is proven Byzantine, or more than f nodes see one
+/// break the protocol. Scores that were posted to the admin endpoint do not count, because a faulty member
+/// has the admin token.
 fn threat(tick: &Tick<'_>, faulty: usize) -> Option<String> {
     let (facts, report) = (tick.host.status.facts(), tick.host.directory.detection().report());
     let proven = facts.convicted.iter().find(|it| tick.nodes.nodes().contains(NodeId(it.node)));
-    // A suspect's cause is a plurality, so each observer's own cause must be counted.
+    // A suspect's cause is only the most common one among its observers, so count the observers that report
+    // violations themselves.
     let observers = |node: u8| {
         let opinions =
             report.matrix.iter().filter(|row| row.observer.is_some()).flat_map(|row| &row.opinions);

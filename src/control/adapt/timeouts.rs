@@ -43,6 +43,8 @@ impl Timeouts {
     }
 }
 
+/// Returns the new timeout in milliseconds and records it in the audit trail, or returns `None` if it stays
+/// at `current`.
 fn adjust(tick: &Tick<'_>, class: &Class, voters: &[u8], current: u64) -> Option<u64> {
     let (adapt, ms) = (&tick.config.adapt, |time: Duration| time.as_secs_f32() * 1e3);
     // The slowest peers that the group can do without have no influence, so faulty ones cannot stretch the timeout.
@@ -59,8 +61,8 @@ fn adjust(tick: &Tick<'_>, class: &Class, voters: &[u8], current: u64) -> Option
     };
     let mut delay = tick.links.quorum_delay_ms(voters, voters.len() - dispensable - 1)?;
     if class.protocol.capabilities().is_byzantine() {
-        // Faulty peers must not shorten it by answering probes and withholding votes either, so below the
-        // configured value the slowest voter counts.
+        // Faulty peers must not shorten the timeout either, by answering probes quickly and withholding
+        // votes. So below the configured timeout, the slowest voter counts.
         let slowest = (1..voters.len()).rev().find_map(|count| tick.links.quorum_delay_ms(voters, count))?;
         delay = delay.max(slowest.min(rule.delay_for(configured_ms(tick.config, class)?)));
     }

@@ -52,7 +52,8 @@ impl Spool {
     /// Takes the queued events and writes the file. Without a request in flight, it forms one of up to `sent_max` events.
     async fn save(&mut self, audit: &Audit, path: &Path, sent_max: usize) {
         let _released_at_the_end = lock(&audit.unsaved).replace(Vec::new());
-        // A request queues its outcome before it stops running, so in this order the file has at least one of the two.
+        // Read `running` before the queue. A request queues its outcome before it leaves `running`, so the
+        // file then has at least one of the two events.
         let running = Vec::from_iter(lock(&audit.running).values().map(event_to_json));
         self.events.extend(audit.queue.1.try_iter());
         audit.dropped.fetch_add(self.events.len().saturating_sub(QUEUED_MAX) as u64, Relaxed);
@@ -74,7 +75,8 @@ impl Spool {
     }
 }
 
-/// Never returns. A witness passes each event to `hand_over`, which returns whether another node has taken it.
+/// Appends the node's events for ever. A witness has no trail, so it passes each event to `hand_over`, which
+/// returns whether another node has taken it.
 pub(crate) async fn append_all(audit: &Audit, access: &GroupAccess, hand_over: impl AsyncFn(&Event) -> bool) {
     let path = access.directory.config().node.dir.join(FILE_NAME);
     let own_session = env::unix_time().as_nanos() as u64;

@@ -12,12 +12,13 @@ use std::time::Duration;
 /// How long an HTTP request waits for a quorum before it reads this node's replica as it is.
 const QUORUM_WAIT: Duration = Duration::from_secs(1);
 
-/// Access to the audit trail and the healing register through this node.
+/// Access through this node to the audit trail and to the healing *register*, the replicated value that holds
+/// the state of healing.
 #[derive(Clone, Copy)]
 pub struct Trail<'a>(pub &'a GroupAccess);
 
 impl Trail<'_> {
-    /// Fails where no request can succeed yet.
+    /// Fails if this node is a witness, or if group 1's feature level is too low for these requests.
     pub fn check(self) -> Result<(), String> {
         if self.0.directory.is_witness() {
             return Err("a witness holds no audit trail; ask another node".into());

@@ -62,13 +62,17 @@ pub(crate) struct Partitions<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct Target<'a> {
     pub class: &'a Class,
+    /// The size of the chunks in which the keys are sent to the new groups.
     pub piece_bytes: usize,
+    /// Signs those chunks.
     pub key: &'a SigningKey,
     pub now: Stamp,
 }
 
 impl Manifest {
-    /// The replica sets that serve the keys of a class. Group 1 is listed even if the default class has left it.
+    /// The *replica sets* (runs of partitions with the same members) that serve the keys of a class. The
+    /// manifest lists group 1 even if the default class has moved to other groups, so the last entry with the
+    /// name counts.
     pub fn serving_sets(&self, name: &str) -> Result<&[ClassShape], Failure> {
         let Some(last) = self.classes.iter().rfind(|class| class.name == name) else {
             let names = SortedSet::from_iter(self.classes.iter().map(|class| class.name.as_str()));
@@ -171,7 +175,8 @@ impl Partitions<'_> {
         let below =
             SortedSet::from_iter(manifest.classes.iter().filter(is_below).map(|it| it.prefix.as_bytes()));
         let mut keeps = |key: &[u8]| {
-            // A group can still hold keys whose prefix had gone to another class.
+            // Skip the keys that belonged to a class with a longer prefix. A group can still hold those after
+            // the prefix has gone to that class.
             if below.iter().any(|prefix| key.starts_with(prefix)) {
                 return false;
             }

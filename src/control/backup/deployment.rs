@@ -52,7 +52,8 @@ fn is_kept(key: &str) -> bool {
 }
 
 impl Deployment {
-    /// `explicit` has the settings in force of a running node. It is empty for a stopped one, whose flags and environment are unknown.
+    /// `explicit` has the settings that were set explicitly on a running node. It is empty for a stopped one,
+    /// whose flags and environment are unknown.
     pub(crate) fn of(
         config: &Resolved,
         explicit: &[(String, String)],
@@ -63,7 +64,8 @@ impl Deployment {
             .iter()
             .map(|it| (it.id.0, [&it.client, &it.peer, &it.admin].map(String::clone)));
         let mut settings: Settings = explicit.iter().filter(|(key, _)| is_kept(key)).cloned().collect();
-        // A protection can also be derived from other settings.
+        // Record the protections by their effective values, because one can follow from other settings
+        // without being set explicitly.
         for (key, value, _) in PROTECTIONS.into_iter().filter(|(.., has_it)| has_it(config)) {
             settings.insert(key.into(), value.into());
         }

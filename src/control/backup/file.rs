@@ -7,9 +7,10 @@
 //! block     kind 2, or 3 for a group's last: group u32 · up to 1 MiB of the group's snapshot, as one LZ4 block
 //! end       kind 4: `Gaps` as JSON, or no payload if there are none
 //! ```
-//! A checksum is the BLAKE3 hash of the previous checksum, the kind, the length and the payload. So a reader verifies each frame before it
-//! uses it, and the last checksum covers the whole file. Each group of the header appears exactly once, in any order, or is listed as
-//! missing. Only a file with missing groups has version 2, so earlier releases read all others.
+//! A checksum is the BLAKE3 hash of the previous checksum, the kind, the length and the payload. So a reader
+//! verifies each frame before it uses it, and the last checksum covers the whole file. Each group of the
+//! header appears exactly once, in any order, or is listed as missing. Only a file with missing groups has
+//! version 2.
 
 use super::{Gaps, Locations, Manifest, failure};
 use crate::failure::{Failure, Kind};
@@ -86,6 +87,7 @@ pub(crate) struct Writer<'a> {
     at: Position,
     /// The end of the last complete group.
     pub kept: Position,
+    /// The bytes of the current group that are not written yet.
     block: Vec<u8>,
 }
 

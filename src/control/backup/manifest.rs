@@ -1,4 +1,7 @@
 //! [`Manifest`]: the nodes, shards and classes of a cluster. It is stored in backups as JSON, so fields may be added but never change.
+//!
+//! A *replica set* (`set`) is a run of a class's partitions that have the same members. Most classes have
+//! one. A class that is spread over the nodes has several, which share its name.
 
 use super::deployment::Deployment;
 use quorate_catalog::initial::InitialPolicies;
@@ -28,7 +31,7 @@ pub struct Manifest {
     pub classes: Vec<ClassShape>,
 }
 
-/// One class. The fields are those of [`Class`].
+/// One replica set of a class. The fields are those of [`Class`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClassShape {
     pub name: String,
@@ -63,12 +66,15 @@ pub struct Locations {
     pub(crate) deployment: Deployment,
 }
 
-/// The parts of a [`Policy`] that carry over to a new cluster.
+/// The parts of the zero-trust [`Policy`] that carry over to a new cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct Trust {
+    /// The number of the healing mode, or `None` for the configured one.
     healing: Option<u8>,
+    /// The digests of the previous and of the newest table of users.
     users: [[u8; 32]; 2],
-    /// The rules of each native client, by its rank, because a new cluster numbers clients without gaps.
+    /// The access rules of each native client, by its index in the list of clients, because a new cluster
+    /// numbers clients without gaps.
     rules: Vec<(u8, Vec<u8>)>,
 }
 
@@ -90,7 +96,7 @@ struct ClassRegions {
 }
 
 impl Locations {
-    /// `explicit` has the settings in force, or none if the node is not running.
+    /// `explicit` has the settings that were set explicitly, or none if the node is not running.
     pub fn of(
         config: &Resolved,
         explicit: &[(String, String)],

@@ -1,4 +1,5 @@
-//! Saves eventual groups. No member need have all their writes, so the states of all members are fetched and merged.
+//! Backs up the groups of eventually consistent (*eventual*) classes. No single member is sure to have all
+//! their writes, so the states of all members are fetched and merged.
 
 use super::Progress;
 use super::protocol::{Role, Transfer};
@@ -75,6 +76,8 @@ impl Merger<'_> {
         remaining
     }
 
+    /// Makes one request for the `remaining` groups. Removes those that arrive, and stores the reason for
+    /// each that the node refuses.
     async fn attempt(
         &mut self,
         node: &Node,
@@ -86,8 +89,8 @@ impl Merger<'_> {
         let (mut transfer, mut current) = (opened.map_err(|error| error.to_string())?, None);
         while let Some((group, item)) = transfer.next_item().await? {
             match (item, current.take()) {
-                (CaptureItem::Chunk(chunk), begun) => {
-                    let (store, mut loading) = begun.map_or_else(|| self.begin(group, &chunk), Ok)?;
+                (CaptureItem::Chunk(chunk), in_progress) => {
+                    let (store, mut loading) = in_progress.map_or_else(|| self.begin(group, &chunk), Ok)?;
                     loading.feed(&chunk).map_err(|why| why.to_string())?;
                     self.progress.add_bytes(chunk.len());
                     current = Some((store, loading));

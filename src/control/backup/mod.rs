@@ -1,11 +1,11 @@
 //! Takes and restores backups. `docs/operating/backup.md` and `restore.md` describe the commands.
 //!
 //! - [`take`] writes a backup. `survey` finds the groups, `round` copies those that have a quorum, and
-//!   [`merge`] merges the eventual ones.
+//!   [`merge`] merges the replicas of eventually consistent ones.
 //! - [`restore`] turns old states into those of a new cluster, and [`class`] reads one class for a running
 //!   cluster.
 //! - [`mod@file`] is the file format. A file holds a [`Manifest`] with the shape of the cluster, its
-//!   [`deployment`] and its [`Gaps`].
+//!   [`deployment`] (addresses and settings) and its [`Gaps`] (what could not be saved).
 //! - [`continuous`] ships checkpoints and the log continuously, and builds a backup file from them.
 //! - [`protocol`] has the messages of the routes under `/backup`, which `admin::routes::backup` serves.
 

@@ -2,7 +2,9 @@
 //!
 //! `POST /backup/survey` returns a [`Survey`]. `POST /backup/capture` takes a `CaptureRequest` and returns
 //! [`Frame`]s until it closes the connection. The frames of one group are contiguous, and groups come in any
-//! order. A state is captured when a *marker*, a read of a random key, executes.
+//! order. A state is captured when a *marker*, a read of a random key, executes. One member, the *source*,
+//! sends the state. In a Byzantine-tolerant group the other members, the *verifiers*, send only its
+//! fingerprint.
 //!
 //! ```text
 //! frame    kind u8 · group u32 · length u32 · payload        (little endian)
@@ -31,7 +33,7 @@ pub(crate) const CAPTURE_PATH: &str = "/backup/capture";
 pub const GROUPS_PER_REQUEST_MAX: usize = 256;
 /// The longest payload of a frame.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
-/// A working node sends a frame every second.
+/// How long a client waits for the next frame. A working node sends one every second.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// How long a source may send no data, and how long verifiers may take beyond ten times the source's time.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(30);
@@ -65,6 +67,8 @@ pub struct SurveyReply {
     pub locations: Locations,
 }
 
+/// The path that sends one marker to all partitions of a class, so that they are captured between the same
+/// transactions.
 pub(crate) const BARRIER_PATH: &str = "/backup/barrier";
 
 /// Asks a node for the state of some groups at a marker.

@@ -1,4 +1,6 @@
-//! Turns the groups of an old cluster into those of a new one. Nothing here does I/O; `control::offline::new_cluster` writes the result.
+//! Turns the groups of an old cluster into those of a new one. A group's *seed* is the snapshot and the log
+//! records with which its members start. Nothing here does I/O; `control::offline::new_cluster` writes the
+//! result.
 
 use super::file::Reader;
 use super::{ClassShape, Locations, Manifest, Progress, failure};
@@ -31,6 +33,7 @@ pub struct Seeder {
     router: Arc<Router>,
     /// Where a group's long values go if they do not fit into memory.
     pub(crate) values: Option<Arc<ValuesOf>>,
+    /// If set, only the groups of this node are restored.
     only: Option<NodeId>,
 }
 
@@ -187,8 +190,8 @@ pub fn keep_regions(
     Ok(regions)
 }
 
-/// The definition of a class in a cluster of `nodes` nodes. It keeps its number of members, and their ranks
-/// among the old nodes where those ranks exist.
+/// The definition of a class in a cluster of `nodes` nodes. It keeps its number of members. Each member also
+/// keeps its *rank*, its index in the list of nodes, if the new cluster has enough nodes for that.
 fn definition(class: &ClassShape, old_nodes: &[u8], nodes: usize) -> Result<Definition, Failure> {
     if class.is_byzantine() && nodes < BYZANTINE_NODES_MIN {
         let (name, protocol, plural) = (&class.name, &class.protocol, if nodes == 1 { "" } else { "s" });

@@ -22,7 +22,8 @@ use std::time::{Duration, Instant};
 const BYTES_PER_SECOND_MIN: u64 = 32 << 10;
 /// The frames of verifiers that wait to be read.
 const FRAMES_MAX: usize = 1024;
-/// Without this query, a node refuses to send a group 1 whose keys have moved.
+/// The query that allows a node to send group 1 with only the cluster's metadata. Without it, the node
+/// refuses if the default class has moved out of group 1.
 const METADATA: &str = "?metadata";
 
 pub(super) struct Fetcher<'a> {
@@ -31,9 +32,9 @@ pub(super) struct Fetcher<'a> {
     pub progress: &'a mut dyn Progress,
     /// The nodes that have failed as a source. They are tried last.
     pub failed: SortedSet<Node>,
-    /// Whether the manifest expects no keys in group 1.
-    pub is_first_empty: bool,
-    /// The nodes that did not answer as a verifier. The first attempt of a round does not wait for them.
+    /// Whether the default class has moved to other groups, so that group 1 is expected to have no keys.
+    pub is_group_one_empty: bool,
+    /// The nodes that did not answer as a verifier. The first attempt of each `fetch` does not wait for them.
     silent: SortedSet<Node>,
     /// The nodes whose state differed from a confirmed one, each with one such group.
     pub differing: SortedMap<Node, GroupId>,
@@ -56,11 +57,12 @@ impl From<io::Error> for AttemptError {
 impl<'a> Fetcher<'a> {
     pub fn new(token: &'a Token, writer: Writer<'a>, progress: &'a mut dyn Progress) -> Fetcher<'a> {
         let (failed, silent, differing) = Default::default();
-        Fetcher { token, writer, progress, failed, is_first_empty: false, silent, differing }
+        Fetcher { token, writer, progress, failed, is_group_one_empty: false, silent, differing }
     }
 
-    /// Returns the groups that no source could deliver. `needed` of the `members` must have the same state.
-    /// With `is_whole`, all come from one attempt, or none.
+    /// Copies `groups` into the backup, and returns those that no source could deliver. `needed` of the
+    /// `members` must have the same state. With `is_whole`, either all groups come from one attempt, or none
+    /// is kept.
     pub async fn fetch(
         &mut self,
         (groups, is_whole): (&[GroupId], bool),
@@ -106,7 +108,7 @@ impl<'a> Fetcher<'a> {
         let verifiers = Verifiers::start(others, &groups, marker, self.token).await;
         self.silent.extend(verifiers.all.iter().filter(|one| !one.is_ready).map(|one| one.node.clone()));
         let opened = Transfer::open(
-            (&source.address, if self.is_first_empty { METADATA } else { "" }),
+            (&source.address, if self.is_group_one_empty { METADATA } else { "" }),
             self.token,
             groups,
             Role::Source(marker.0),
@@ -116,6 +118,8 @@ impl<'a> Fetcher<'a> {
         self.receive(remaining, (source, transfer), verifiers, needed).await
     }
 
+    /// Writes the snapshots that a source sends. Keeps each one that the verifiers confirm, and removes its
+    /// group from `remaining`.
     pub async fn receive(
         &mut self,
         remaining: &mut Remaining,
@@ -124,13 +128,13 @@ impl<'a> Fetcher<'a> {
         needed: usize,
     ) -> Result<(), AttemptError> {
         let blame = |why: String| AttemptError::Source(format!("{}: {why}", source.address));
-        let (mut begun, mut fingerprinting) = (env::now(), Fingerprinting::default());
+        let (mut started, mut fingerprinting) = (env::now(), Fingerprinting::default());
         while let Some((group, item)) = transfer.next_item().await.map_err(blame)? {
             verifiers.poll();
             match item {
                 CaptureItem::Chunk(chunk) => {
                     let bytes = fingerprinting.feed(&chunk).map_err(|why| blame(why.to_string()))?;
-                    verifiers.check_transfer(group, needed, bytes, env::since(begun)).map_err(blame)?;
+                    verifiers.check_transfer(group, needed, bytes, env::since(started)).map_err(blame)?;
                     self.writer.write(group, &chunk)?;
                     self.progress.add_bytes(chunk.len());
                     continue;
@@ -141,7 +145,7 @@ impl<'a> Fetcher<'a> {
                 }
                 CaptureItem::End => {
                     let own = fingerprinting.finish(group).map_err(|why| blame(why.to_string()))?;
-                    let until = env::now() + STALL_MAX + 10 * env::since(begun);
+                    let until = env::now() + STALL_MAX + 10 * env::since(started);
                     verifiers
                         .confirm(group, source, own, needed, until, &mut self.differing)
                         .await
@@ -150,7 +154,7 @@ impl<'a> Fetcher<'a> {
                     remaining.remove(&group);
                 }
             }
-            (begun, fingerprinting) = (env::now(), Fingerprinting::default());
+            (started, fingerprinting) = (env::now(), Fingerprinting::default());
         }
         Ok(())
     }
@@ -167,6 +171,7 @@ pub(super) struct Verifiers {
 
 struct Verifier {
     node: Node,
+    /// Whether it has reported that it waits for the marker.
     is_ready: bool,
     has_ended: bool,
     /// `None` for a group that it could not capture.
@@ -248,8 +253,8 @@ impl Verifiers {
         bytes: u64,
         elapsed: Duration,
     ) -> Result<(), String> {
-        // If a source withholds the marker, no reports arrive to bound its transfer, but the verifiers time
-        // out.
+        // If a source withholds the marker, no reports arrive that would bound its transfer. The verifiers
+        // then time out, so this check ends the transfer.
         let may_confirm = |one: &&Verifier| one.reports.get(&group).map_or(!one.has_ended, Option::is_some);
         let votes = 1 + self.all.iter().filter(may_confirm).count();
         if votes < needed {

@@ -1,5 +1,7 @@
-//! Copies a class with transactions whose partitions are on different nodes. All sources wait for one marker,
-//! which one node then sends through every partition's log under a barrier.
+//! Copies a class with transactions whose partitions are spread over different nodes. The *sources*, the
+//! nodes that send the partitions, all wait for the same *marker*, a read of a random key that triggers the
+//! capture. One node then sends the marker through every partition's log under a *barrier*, which makes the
+//! captures begin while no transaction is partly applied.
 
 use super::protocol::{BARRIER_PATH, Role, STALL_MAX, Transfer};
 use super::round::{AttemptError, Fetcher, Remaining, Verifiers};
@@ -13,7 +15,8 @@ use std::io;
 const ATTEMPTS_MAX: usize = 3;
 
 impl Fetcher<'_> {
-    /// Saves all the groups or none. Each comes with its members that have answered.
+    /// Saves all the groups or none, and returns those that were not saved. `groups` lists each group with
+    /// its members that have answered.
     pub async fn fetch_spread(&mut self, groups: &[(GroupId, Vec<Node>)]) -> io::Result<Remaining> {
         let (start, mut reasons) = (self.writer.kept, BTreeSet::new());
         for attempt in 0..ATTEMPTS_MAX {
@@ -70,6 +73,7 @@ impl Fetcher<'_> {
         Ok(())
     }
 
+    /// Records that `node` has failed as a source, so that it is tried last.
     fn blame(&mut self, node: &Node, why: String) -> AttemptError {
         self.failed.insert(node.clone());
         AttemptError::Source(why)

@@ -60,6 +60,8 @@ struct Answers {
     errors: Vec<ClientError>,
 }
 
+/// Asks the given nodes, then all nodes that they list if some were left out, and returns the layout on which
+/// enough of them agree.
 pub(super) async fn survey(request: &Request<'_>) -> Result<Cluster, Failure> {
     let Request { addresses: given, config, token, allows_missing } = *request;
     let (mut answers, mut warnings) = (Answers::ask(given, token).await, Vec::new());
@@ -83,7 +85,8 @@ pub(super) async fn survey(request: &Request<'_>) -> Result<Cluster, Failure> {
     }
     let has_answered = |id: &u8| answers.surveys.iter().any(|(_, survey)| survey.node == *id);
     if first.endpoints.iter().any(|(id, address)| !has_answered(id) && !given.contains(address)) {
-        // The two lists are never mixed, because a faulty node could answer under two addresses.
+        // The answers from the given and from the listed addresses are never mixed, because a faulty node
+        // could answer under two addresses.
         let listed: Vec<String> = first.endpoints.iter().map(|(_, address)| address.clone()).collect();
         let others = Answers::ask(&listed, token).await;
         if answers.surveys.len() < others.surveys.len() {
@@ -179,15 +182,16 @@ impl Answers {
         locations
     }
 
-    /// The number of equal answers that must include a correct node's. It uses the median cluster size, which
-    /// one node cannot choose.
+    /// The number of equal answers that must include a correct node's (f + 1). It uses the median of the
+    /// reported cluster sizes, which one node cannot choose.
     fn weak_quorum(&self) -> usize {
         let mut sizes: Vec<usize> = self.surveys.iter().map(|(_, one)| one.manifest.nodes().len()).collect();
         sizes.arrange();
         sizes.get(sizes.len() / 2).copied().unwrap_or(0).max(self.asked).saturating_sub(1) / 3 + 1
     }
 
-    /// The newest answer that `needed` nodes give. A stale one, such as a witness's, is good enough to find the other nodes.
+    /// The newest answer that `needed` nodes give. With `allows_stale`, answers that may be out of date count
+    /// too, such as a witness's. Those are good enough to find the other nodes.
     fn agreed(&self, needed: usize, allows_stale: bool) -> Result<&Survey, Failure> {
         let current = || {
             self.surveys

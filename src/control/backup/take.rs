@@ -1,4 +1,8 @@
 //! [`take`]: writes the state of every group to one file while the cluster serves.
+//!
+//! The groups are saved in *rounds*, batches of groups that have the same members. The partitions of a class
+//! with transactions are captured at one *barrier*, a point between transactions, so that the backup has no
+//! half of one. *Eventual* groups are eventually consistent, and the states of all their members are merged.
 
 use super::file::{Header, Position, Sink, Writer};
 use super::merge::{Merger, snapshot_of};
@@ -54,7 +58,7 @@ async fn write_backup(
     let total = header.manifest.groups().count();
     progress.begin(total);
     let mut fetcher = Fetcher::new(request.token, Writer::new(file, &header).map_err(unwritable)?, progress);
-    fetcher.is_first_empty = header.manifest.classes[1..].iter().any(|class| class.prefix.is_empty());
+    fetcher.is_group_one_empty = header.manifest.classes[1..].iter().any(|class| class.prefix.is_empty());
     let (gaps, unavailable) = Default::default();
     let mut saver = Saver { cluster: &cluster, fetcher, gaps, unavailable };
     for round in rounds(&cluster) {
@@ -89,6 +93,7 @@ struct Shape<'a> {
     needed: usize,
     quorum: usize,
     is_eventual: bool,
+    /// Whether the protocol counts faults in regions instead of nodes.
     is_by_region: bool,
 }
 
@@ -119,7 +124,9 @@ impl Round<'_> {
     fn ids(&self) -> Vec<GroupId> {
         self.groups.keys().copied().collect()
     }
-    fn is_spread(&self) -> bool {
+    /// Whether the round is a whole class whose partitions do not all have the same members, so that no
+    /// single node can send it.
+    fn has_several_member_sets(&self) -> bool {
         self.is_whole && self.groups.values().any(|set| (set.partitions as usize) < self.groups.len())
     }
     fn all_fail(&self, why: &str) -> Remaining {
@@ -160,14 +167,15 @@ struct Saver<'a, 'c> {
     cluster: &'c Cluster,
     fetcher: Fetcher<'a>,
     gaps: Gaps,
-    /// The shapes that were found to have no quorum. Each further round of them would wait for all its timeouts again.
+    /// The shapes that were found to have no quorum. Their further rounds are skipped, because each would
+    /// wait for all its timeouts again.
     unavailable: SortedSet<Shape<'c>>,
 }
 
 impl<'c> Saver<'_, 'c> {
-    /// Saves one member's state of each group.
+    /// Saves one member's state of each group. Returns the groups that could not be saved.
     async fn copy(&mut self, round: &Round<'c>) -> io::Result<Remaining> {
-        if round.is_spread() {
+        if round.has_several_member_sets() {
             let groups = Vec::from_iter(
                 round.groups.iter().map(|(group, set)| (*group, self.cluster.among(&set.members))),
             );
@@ -197,8 +205,13 @@ impl<'c> Saver<'_, 'c> {
         if self.copy(round).await?.is_empty() {
             return Ok(remaining);
         }
-        // A node that is asked for all partitions would try the barrier again.
-        for half in round.ids().chunks(if round.is_spread() { 1 } else { round.groups.len().div_ceil(2) }) {
+        // Ask for only some partitions at a time, because a node that is asked for all of them would try the
+        // barrier again.
+        for half in round.ids().chunks(if round.has_several_member_sets() {
+            1
+        } else {
+            round.groups.len().div_ceil(2)
+        }) {
             let groups = half.iter().map(|group| (*group, round.groups[group])).collect();
             remaining.extend(
                 self.copy(&Round {
@@ -213,7 +226,8 @@ impl<'c> Saver<'_, 'c> {
         if !remaining.is_empty() {
             return Ok(remaining);
         }
-        // The class would look complete, and could hold half of a transaction.
+        // Every partition was saved, but not at one barrier. The class would look complete, and could hold
+        // half of a transaction, so discard it and try the barrier again.
         self.fetcher.writer.rewind(start)?;
         self.copy(round).await
     }
@@ -248,6 +262,7 @@ impl<'c> Saver<'_, 'c> {
     }
 }
 
+/// The error for a group that cannot be saved. `is_last` says that no other group could be saved either.
 fn incomplete(class: &ClassShape, group: GroupId, why: &str, is_last: bool) -> Failure {
     let (others, option) =
         if is_last { (" or any other", "") } else { ("", ", or pass --partial to save the other groups") };

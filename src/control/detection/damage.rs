@@ -9,6 +9,7 @@ use quorate_learn::detect::{Cause, Now, Report, Suspect, Suspicion, THRESHOLD};
 pub(super) const MESSAGE: [u8; 1] = [0xff];
 /// A node repeats the message for this long after a finding.
 const REPEAT_US: u64 = 600_000_000;
+/// How long a node counts as damaged after its last message.
 const LIFETIME_US: u64 = 5_000_000;
 
 #[derive(Default)]

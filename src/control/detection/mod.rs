@@ -65,6 +65,8 @@ impl Driver {
         });
     }
 
+    /// Processes one window of measurements: feeds the analyst, sends its messages to the peers, and
+    /// publishes its report.
     fn step(&mut self, context: &Context, window: Window) {
         let (directory, current) = (self.directory.clone(), context.membership.latest());
         let (detection, membership) = (directory.detection(), &current.membership);

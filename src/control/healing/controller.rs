@@ -1,9 +1,11 @@
 //! The healing task. On every node it watches the links and ends expired restrictions. On the controller it
-//! also steps the state machine, whose state is the *register* in group 1.
+//! also steps the state machine, whose state is the *register* in group 1. Each step follows a *round*, in
+//! which the controller asks all members for their observations. A *job* is a long action that changes
+//! members or groups.
 //!
-//! The controller is the voter with data at the lowest position that is not unreachable, suspected or proven
-//! faulty. Nodes can briefly disagree about that. This is safe, because each change of the state is a
-//! compare-and-set in group 1, and nothing is done before its change has committed.
+//! The controller is the voter with data at the lowest position that is not *troubled*: unreachable,
+//! suspected or proven faulty. Nodes can briefly disagree about that. This is safe, because each change of
+//! the state is a compare-and-set in group 1, and nothing is done before its change has committed.
 
 use super::policy::machine;
 use super::policy::state::{Phase, Running, State};
@@ -50,6 +52,7 @@ struct Controller {
     was_diverged: bool,
     /// Since when this node has had no quorum, and whether it has raised the alert.
     no_quorum: Option<(Instant, bool)>,
+    /// The anomalies that were recorded in the audit trail, each with when it was last seen.
     notes: SortedMap<String, Instant>,
     /// The catalog's version, the epoch and the healthy nodes for which the tolerances were computed.
     counted: Option<(u64, u64, NodeSet)>,
@@ -77,8 +80,8 @@ pub(super) async fn run(host: Host) {
     }
 }
 
-/// Whether a quorum of members accuses `node`. Posted scores do not count, because a Byzantine member has the
-/// admin token and could vote twice.
+/// Whether a quorum of members accuses `node`. Scores that were posted to the admin endpoint do not count,
+/// because a Byzantine member has the admin token and could vote twice.
 fn is_accused_by_members(report: &Report, node: NodeId) -> bool {
     report.suspects.iter().any(|it| it.node == node.0 && report.quorum <= it.observers.len())
 }
@@ -185,7 +188,9 @@ impl Controller {
         self.state.mode_in(self.host.directory()) == HealingMode::Off
     }
 
-    /// Without a quorum nothing can be committed or healed, so this alert bypasses the state machine.
+    /// Raises an alert when group 1 has had no quorum for `healing.replace_after`. `is_first` says that this
+    /// node would be the controller. Without a quorum nothing can be committed or healed, so this alert
+    /// bypasses the state machine.
     async fn watch_quorum(&mut self, has_quorum: bool, is_first: bool) {
         let (since, has_alerted) = self.no_quorum.unwrap_or((env::now(), false));
         let is_due = !has_quorum
@@ -253,6 +258,8 @@ impl Controller {
         }
     }
 
+    /// One tick of the controller: repeats an unconfirmed change, or else tends the job and, if a round is
+    /// due, asks the members, steps the state machine and commits the result.
     async fn control(&mut self, now: &Membership, troubled: NodeSet) {
         if let Some((next, events)) = self.uncommitted.take() {
             return self.commit(next, events).await;
@@ -298,6 +305,8 @@ impl Controller {
         local.escalated = self.state.incidents.values().filter(|it| it.phase == Phase::Escalate).count();
     }
 
+    /// Whether to ask the members now: after news, or periodically while an incident is open or something
+    /// needs watching.
     fn is_round_due(&mut self, now: &Membership, troubled: NodeSet) -> bool {
         let Controller { host, state, survey, .. } = self;
         let has_newcomers = !survey.newcomers(host, state, now).is_empty();

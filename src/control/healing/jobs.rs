@@ -1,7 +1,12 @@
-//! The actions that change members or groups, as requests to the control plane. The next controller repeats an interrupted one.
+//! Runs the healing actions that change members or groups, as requests to the control plane. The next
+//! controller repeats an interrupted one.
 //!
-//! Rebalancing moves classes from the nodes with the most replicas to the new voter while that narrows the gap. Each class keeps its number
-//! of replicas.
+//! Where such changes need the operator's signature, a replacement uses an *approval*: signatures that the
+//! operator has made in advance, and of which each member holds a secret *share*. The members release their
+//! shares one *stage* at a time, as the replacement advances.
+//!
+//! Rebalancing moves classes from the nodes with the most replicas to the new voter while that narrows the
+//! gap. Each class keeps its number of replicas.
 
 use super::policy::Spare;
 use quorate_core::base::{NodeId, NodeSet, SortedMap};
@@ -98,8 +103,9 @@ async fn works(host: &Host, id: MemberId) -> bool {
         && client.get("/livez").await.is_ok()
 }
 
-/// Finishes a resize whose command has stopped while clients wait for it, unless changes need the operator's signature. A frozen restore
-/// has the signature for its switch, so every node tries that.
+/// Finishes a resize whose command has stopped while clients wait for it, unless changes need the operator's
+/// signature. A restore of a class that has stopped just before its switch to the new groups already has that
+/// signature, so every node tries to finish it.
 pub(super) async fn finish_abandoned_resizes(host: Host) {
     let (mut seen, mut since) = (0, env::now());
     loop {
@@ -127,7 +133,8 @@ pub(super) async fn finish_abandoned_resizes(host: Host) {
 async fn submit(host: &Host, request: &Request, signer: Signer<'_>) -> Result<String, String> {
     let token = host.token.clone().ok_or("the controller cannot read admin.token_file")?;
     let lost = match request {
-        // A node that has returned gets to hand over its writes, unless the approved first step is its eviction.
+        // Treat the old node as lost unless it works again, in which case it can hand over its writes.
+        // Without learners it always counts as lost, because the first approved step removes it.
         Request::Replace(old, _) if !has_learners(host.config()) || !works(host, *old).await => {
             member(host, *old)
         }
@@ -197,7 +204,7 @@ async fn collect(
     stage: &Presigned,
     before: (u64, u64),
 ) -> Result<SortedMap<String, HybridSignature>, String> {
-    let (begun, mut shares, mut refusal) = (env::now(), SortedMap::new(), String::new());
+    let (started, mut shares, mut refusal) = (env::now(), SortedMap::new(), String::new());
     let path = format!("/healing/share?stage={}", stage.index());
     let body = serde_json::to_vec(&stage.replacement).expect("plain data");
     loop {
@@ -211,14 +218,15 @@ async fn collect(
                 Err(error) => refusal = format!(" ({error})"),
             }
         }
-        // A member may still be receiving this approval, so it is asked again.
+        // Drop the shares that do not belong to this stage, so that their holders are asked again. They may
+        // still be receiving this approval.
         shares.retain(|holder, share| stage.is_share_of(*holder, share));
         let stored =
             |index| shares::read(&host.config().node.dir, (stage.replacement.spare, old.get()), index);
         let is_renewed = || stored(0).is_some() && stored(stage.index()).as_ref() != Some(stage);
         let may_be_due = || !is_renewed() && version_and_epoch(host) == before;
         match stage.combine(&shares) {
-            Err(_) if env::since(begun) < WAIT && may_be_due() => env::sleep(PAUSE).await,
+            Err(_) if env::since(started) < WAIT && may_be_due() => env::sleep(PAUSE).await,
             result => return result.map_err(|why| why + &refusal),
         }
     }

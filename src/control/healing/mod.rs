@@ -4,13 +4,13 @@
 //!
 //! - `status::healing`: this node's own part. It watches its links, applies restrictions, and reports an
 //!   `Observation`.
-//! - `controller`: the task that steps the machine and commits each change to the register. `survey` builds
-//!   its view.
+//! - `controller`: the task that steps the machine and commits each change to the register. `survey` gathers
+//!   the machine's input.
 //! - `jobs`: the actions that change members or groups, as requests to the control plane.
 //! - `redundancy`: how many more nodes each class can lose. `readiness`: whether a spare could replace one.
 //! - [`standby`]: how a spare of a Byzantine-tolerant cluster follows the members while it waits.
-//! - [`spares`]: the operator's approvals. `signers` records and replays their signatures, and `shares`
-//!   stores this node's parts.
+//! - [`spares`]: the operator's *approvals*, advance signatures that let a spare replace a member. `signers`
+//!   records and replays those signatures, and `shares` stores this node's secret shares of them.
 //!
 //! A healthy cluster without spares sends no messages for healing.
 

@@ -1,5 +1,8 @@
-//! Checks whether a spare could replace a member. The controller does this continuously, not only once a
-//! member is lost.
+//! Checks whether a spare could replace a member. The healing controller does this continuously, not only
+//! once a member is lost.
+//!
+//! Where member changes need the operator's signature, the spare also needs an *approval*: signatures made in
+//! advance, of which each member holds a secret *share*.
 
 use super::policy::Spare;
 use super::policy::presigned::Presigned;
@@ -52,6 +55,7 @@ pub(super) async fn ask_all(host: &Host, spares: &[Spare]) -> Answers {
 /// The inputs of the readiness checks.
 pub(super) struct Readiness<'a> {
     pub host: &'a Host,
+    /// The current membership.
     pub now: &'a Membership,
     pub answers: &'a Answers,
     pub observations: &'a SortedMap<NodeId, Observation>,
@@ -97,7 +101,8 @@ impl Readiness<'_> {
             state.incidents.get(&node).and_then(|incident| incident.failed).map(|(spare, _)| spare);
         let mut spares: Vec<(MemberId, &Spare)> =
             state.spares.iter().filter_map(|it| Some((MemberId::new(it.id)?, it))).collect();
-        // A read replica has the data already, which a witness must not have.
+        // Prefer a spare that is already a read replica, because it has the data. It cannot replace a
+        // witness, which must not have any.
         let is_replica = |id: MemberId| {
             plan::is_member(id, now) && now.learners.contains(id.position()) && !now.witnesses.contains(old)
         };
@@ -115,13 +120,14 @@ impl Readiness<'_> {
         Err(format!("{why}, or {BY_HAND}"))
     }
 
-    /// Whether the spare is in the region of `old`. A replacement that has begun has removed the node's
-    /// region from the catalog, and its spare was checked at that time.
+    /// Whether the spare is in the region of `old`. This is also true if `old` has no region in the catalog.
+    /// A replacement removes the region when it begins, and its spare was checked before that.
     fn is_in_region(&self, spare: &Spare, old: NodeId) -> bool {
         let own = self.answers.get(&spare.id).and_then(|answer| answer.region.as_deref());
         self.host.directory().latest().catalog.regions.of(old).is_none_or(|region| own == Some(region))
     }
 
+    /// Why the spare cannot replace `old`, or `None` if it can.
     fn obstacle(&self, spare: &Spare, old: NodeId) -> Option<String> {
         let (id, node, epoch) = (spare.id, self.now.id_at(old), self.now.epoch);
         if let Some(Err(why)) =

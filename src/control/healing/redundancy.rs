@@ -26,8 +26,8 @@ pub(super) fn down(status: &Status, report: &Report, now: &Membership) -> NodeSe
         .collect()
 }
 
-/// Whether `me` itself gets no answer from a node that is suspected to be unreachable. The suspicion alone
-/// can rest on one broken link and f false accusers.
+/// Whether `node` is suspected to be unreachable, and `me` itself gets no answer from it. The suspicion alone
+/// is not enough, because it can rest on one broken link and f false accusers.
 pub(super) fn has_lost(report: &Report, me: NodeId, node: NodeId) -> bool {
     let own = report.matrix.iter().filter(|row| row.observer == Some(me.0));
     report.suspects.iter().any(|it| it.node == node.0 && it.suspicion.cause == Cause::Unreachable)
@@ -45,12 +45,15 @@ pub fn proven_faulty(status: &Status, directory: &Directory) -> NodeSet {
         .map(|(it, proof)| (NodeId(it.node), proof));
     let holds = |(node, proof): &(NodeId, Bytes)| {
         now.nodes().contains(*node)
-            && (now.id_at(*node).generation() == 0 || is_against_present(directory, now, proof) == Some(true))
+            && (now.id_at(*node).generation() == 0
+                || is_against_current_holder(directory, now, proof) == Some(true))
     };
     proofs.filter(holds).map(|(node, _)| node).collect()
 }
 
-fn is_against_present(directory: &Directory, now: &Membership, proof: &[u8]) -> Option<bool> {
+/// Whether the proof verifies with the key of the node that now holds the accused position. `None` if that
+/// cannot be checked.
+fn is_against_current_holder(directory: &Directory, now: &Membership, proof: &[u8]) -> Option<bool> {
     let Claim { group, accused, .. } = registry::read_evidence(proof)?;
     let group = directory.latest().all.get(&group)?.clone();
     let members =

@@ -1,8 +1,10 @@
-//! How healing asks a member. The admin token does not say who asks, and a removed node keeps it. So a zero-trust cluster uses the
-//! peer links. Any other uses the admin endpoint.
+//! Sends healing's requests to members. The admin token does not identify the sender, and a removed node
+//! keeps it. So a zero-trust cluster sends them over the authenticated peer links. Any other cluster uses the
+//! admin endpoint.
 //!
-//! In a Byzantine-tolerant cluster, a node accepts a restriction only if it has seen within the last minute that `f + 1` members suspect
-//! it. Posted scores do not count. With zero trust, a member can report only its own drain.
+//! In a Byzantine-tolerant cluster, a node accepts a restriction only if it has seen within the last minute
+//! that `f + 1` members suspect it. Scores that were posted to the admin endpoint do not count. With zero
+//! trust, a member can report only its own drain.
 
 use quorate_core::base::NodeId;
 use quorate_core::wire::members::Member;
@@ -32,7 +34,7 @@ pub async fn post(
     accept(&to.peer, env::timeout(wait, call).await.flatten().ok_or_else(lost)?)
 }
 
-/// `to` may be this node.
+/// Sends a healing message over the peer link to `to`, or delivers it locally if `to` is this node.
 pub fn send(probe: &dyn Probe, to: NodeId, message: &[u8]) {
     match probe.groups().filter(|access| access.directory.config().node.id == to) {
         Some(own) => own.directory.detection().mail.deliver(to, Topic::Healing, message),

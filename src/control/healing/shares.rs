@@ -1,5 +1,6 @@
-//! Stores this node's shares of the replacements that the operator has signed in advance, in the directory
-//! `presigned` of its data directory.
+//! Stores this node's secret shares of the replacements that the operator has signed in advance
+//! (*approvals*), in the directory `presigned` of its data directory. An approval has one file per *stage*, a
+//! set of signatures that the members release together.
 //!
 //! The first stage is the file `SPARE-NODE.json`, and the others are `SPARE-NODE.INDEX`. The first is stored
 //! last, so it exists only for a complete approval. During a renewal the previous first stage is

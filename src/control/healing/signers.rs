@@ -21,7 +21,9 @@ const STAGE_BYTES_MAX: usize = 12 << 10;
 
 pub(super) struct Recorder<'a> {
     key: &'a SigningKey,
+    /// The sequence number of the reconfiguration request to group 1, which the replay must repeat.
     number: u64,
+    /// The catalog version at which the dry run began.
     base: u64,
     recorded: Mutex<Recorded>,
 }
@@ -29,6 +31,7 @@ pub(super) struct Recorder<'a> {
 struct Recorded {
     /// The catalog version that the dry run has reached.
     catalog: Catalog,
+    /// The digest of `catalog`, in hexadecimal.
     digest: String,
     /// The stages so far, each with its concatenated signatures.
     stages: Vec<(Stage, Vec<u8>)>,
@@ -116,6 +119,7 @@ pub(super) struct Replayer {
     public: VerifyingKey,
     number: u64,
     dealings: Vec<Dealing>,
+    /// The signatures that the members have released, by the id of the signed message.
     released: Mutex<SortedMap<String, HybridSignature>>,
     wanted: Mutex<Option<String>>,
 }

@@ -164,7 +164,9 @@ async fn approve(
         approver.is_one_request()
             || catalog.regions.of(*old).is_none_or(|it| new.region.as_deref() == Some(it))
     };
-    for old in now.voters().iter().filter(is_near).filter(|old| !approver.is_held(*old, new, answers)) {
+    for old in
+        now.voters().iter().filter(is_near).filter(|old| !approver.is_already_stored(*old, new, answers))
+    {
         let what = format!("the replacement of node {} by the spare {}", now.id_at(old), new.id);
         (control.progress)(&format!("approving {what}"));
         let parts = &approver.parts(old, new).unwrap_or_else(|why| {
@@ -197,14 +199,15 @@ async fn store(
     member: &Member,
     parts: &[(NodeId, Presigned)],
 ) -> Result<(), ClientError> {
-    let (client, begun) = (Client::new(&member.admin, HTTP_TIMEOUT, Some(control.token.clone())), env::now());
+    let (client, started) =
+        (Client::new(&member.admin, HTTP_TIMEOUT, Some(control.token.clone())), env::now());
     for (_, part) in parts.iter().rev().filter(|(holder, _)| *holder == member.id) {
         let body = serde_json::to_vec(part).expect("plain data");
         let post = async || client.post_body("/healing/presigned", &body).await;
         // The member may not know a new operator key yet.
         let is_final =
             |answer: &Result<_, _>| !matches!(answer, Err(ClientError::Refused { status: 403, .. }));
-        env::poll(LAG_MAX.saturating_sub(env::since(begun)), PAUSE, post, is_final).await?;
+        env::poll(LAG_MAX.saturating_sub(env::since(started)), PAUSE, post, is_final).await?;
     }
     Ok(())
 }
@@ -219,6 +222,8 @@ struct Approver<'a> {
 }
 
 impl Approver<'_> {
+    /// Whether a replacement is a single signed reconfiguration request, as in a cluster with one group and
+    /// no learners. Otherwise it takes several *stages* of signatures.
     fn is_one_request(&self) -> bool {
         !has_learners(self.config) && self.catalog.group_count() == 1
     }
@@ -242,15 +247,16 @@ impl Approver<'_> {
 
     /// Whether at least a threshold of share holders have answered, and all that answered hold shares of the
     /// same current approval.
-    fn is_held(&self, old: NodeId, new: &Joiner, answers: &[(String, Value)]) -> bool {
+    fn is_already_stored(&self, old: NodeId, new: &Joiner, answers: &[(String, Value)]) -> bool {
         let is_holder = |address: &str| self.now.members.iter().any(|it| it.id != old && it.admin == address);
         let is_wanted = |it: &&Value| it[0] == new.id.get() && it[1] == self.now.id_at(old).get();
-        let held = answers.iter().filter(|(address, _)| is_holder(address)).map(|(_, answer)| {
+        let stored_approvals = answers.iter().filter(|(address, _)| is_holder(address)).map(|(_, answer)| {
             let is_recent = answer["epoch"] == self.now.epoch && answer["version"] == self.catalog.version;
             answer["current"].as_array().filter(|_| is_recent)?.iter().find(is_wanted)
         });
-        let held: Vec<&Value> = held.collect::<Option<_>>().unwrap_or_default();
-        self.threshold() <= held.len() && held.iter().all(|it| *it == held[0])
+        let stored_approvals: Vec<&Value> = stored_approvals.collect::<Option<_>>().unwrap_or_default();
+        self.threshold() <= stored_approvals.len()
+            && stored_approvals.iter().all(|it| *it == stored_approvals[0])
     }
 
     /// Returns every share holder's part of every stage, in ascending order of stage.

@@ -38,8 +38,10 @@ const WARN_DURING_CHANGE_AFTER: Duration = Duration::from_secs(300);
 pub(super) struct Survey {
     /// The answers of the last round.
     pub observations: SortedMap<NodeId, Observation>,
+    /// The nodes that have not answered, and when they were last asked.
     silent: SortedMap<NodeId, Instant>,
-    /// See [`Node::is_host_silent`].
+    /// The nodes whose host gave no answer at all to the last connection attempt, not even a refusal. Such a
+    /// node may be running behind a network split.
     silent_hosts: NodeSet,
 
     spares: Answers,
@@ -49,6 +51,7 @@ pub(super) struct Survey {
     slow_rounds: u32,
     /// The last sum of the nodes' read counters, and when it was taken.
     reads: Option<(u64, Instant)>,
+    /// Since when the rate of reads has been above `healing.read_rate_max`.
     overloaded: Option<Instant>,
     /// The epoch and the catalog's version, and since when they have been unchanged.
     shape: Option<((u64, u64), Instant)>,
@@ -146,8 +149,9 @@ impl Survey {
         self.overloaded = is_overloaded.then(|| self.overloaded.unwrap_or_else(env::now));
     }
 
-    /// See [`View::newcomers`]. Call this regularly, so that changes of the epoch and the catalog are
-    /// noticed.
+    /// The voters with data that have joined since the last rebalancing. Empty until the epoch and the
+    /// catalog have been unchanged for `healing.rebalance_after`. Call this regularly, so that changes of the
+    /// two are noticed.
     pub fn newcomers(&mut self, host: &Host, state: &State, now: &Membership) -> BTreeSet<u32> {
         let (shape, after) =
             ((now.epoch, host.directory().latest().catalog.version), host.config().healing.rebalance_after);
@@ -229,7 +233,8 @@ impl Survey {
         }
     }
 
-    /// See [`View::growth`]. Returns `None` during a change of the cluster, when nodes hold some data twice.
+    /// A spare to add as a voter, because rebalancing onto it would relieve a node that has more data than
+    /// `grow_above`. Returns `None` during a change of the cluster, when nodes hold some data twice.
     fn growth(&self, host: &Host, state: &State, now: &Membership) -> Option<u32> {
         let (limit, catalog) = (state.grow_above?, &host.directory().latest().catalog);
         let is_short = |node: NodeId| self.observations.get(&node).is_some_and(|it| limit < it.memory);
@@ -250,7 +255,8 @@ impl Survey {
         free_spares(host, state, now).into_iter().find(helps).map(|spare| spare.id)
     }
 
-    /// See [`View::warnings`].
+    /// The current warnings about unusable spares and reduced fault tolerance, each with whether it has
+    /// lasted long enough to be raised.
     fn warnings(&mut self, host: &Host, state: &State, now: &Membership) -> Vec<(Warning, bool)> {
         let readiness = Readiness { host, now, answers: &self.spares, observations: &self.observations };
         let unusable =
@@ -276,6 +282,8 @@ impl Survey {
         self.overloaded = None;
     }
 
+    /// What is wrong with `node`, if anything. In order of precedence: it is proven Byzantine, unreachable,
+    /// diverged, or otherwise suspected.
     fn finding(&self, host: &Host, now: &Membership, report: &Report, node: NodeId) -> Option<Finding> {
         let (config, id) = (host.config(), now.id_at(node));
         let (quorum, after) = (quorum(config, now), config.healing.replace_after);
@@ -337,6 +345,7 @@ fn running_members(host: &Host) -> BTreeSet<u32> {
     }
 }
 
+/// Whether the node is a member of an eventually consistent class, and so accepts writes without a quorum.
 fn takes_writes_alone(host: &Host, node: NodeId) -> bool {
     let catalog = &host.directory().latest().catalog;
     let mut eventual = catalog.active().filter(|class| class.protocol.capabilities().is_eventual());

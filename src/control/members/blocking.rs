@@ -48,6 +48,7 @@ pub fn write_certificates(
     })
 }
 
+/// Commits the current members again, with the operator's signature.
 pub fn sign_present(
     (addresses, config): (&[String], Option<&Resolved>),
     token: &Token,
@@ -59,6 +60,7 @@ pub fn sign_present(
 }
 
 impl catalog::Driver {
+    /// Runs `commit`. Returns the committed catalog, and whether that is `next`.
     pub fn publish(&self, current: &Catalog, next: Catalog) -> Result<(Catalog, bool), Failure> {
         block_on(self.commit(current, next))
     }

@@ -1,6 +1,9 @@
 //! [`Driver`] publishes new versions of the catalog, the replicated list of classes (key prefixes with their
 //! own consensus groups). It serves moves of replicas, and `quorate ctl groups create` and `drop`.
 //!
+//! A new class takes its prefix from a *parent* class. The parent is first scanned for keys with that prefix,
+//! and then *fenced*, so that it refuses such keys.
+//!
 //! In a cluster with a Byzantine-tolerant class, no step relies on one node. More than f nodes must report
 //! the same catalog and the same result of each scan for keys, and a signed catalog must verify with the
 //! operator's own key.
@@ -28,9 +31,10 @@ const ATTEMPTS_MAX: usize = 3;
 /// How long to wait for the remaining nodes once enough nodes have adopted a catalog.
 const GRACE: Duration = Duration::from_secs(10);
 const ANNOUNCE_WITHIN: Duration = Duration::from_millis(500);
-/// The limit on how far in the future a reported horizon may be. Front ends refuse `ONCE` from clients whose
-/// ids are not newer than a prefix's horizon, so a faulty node could otherwise block `ONCE` on the prefix for
-/// ever. A correct horizon is at most a minute ahead of the cluster's time.
+/// The limit on how far in the future a reported *horizon* may be. A prefix's horizon is a time: front ends
+/// refuse `ONCE` (exactly-once commands) on the prefix from clients whose ids are not newer than it. Without
+/// this limit a faulty node could block `ONCE` on the prefix for ever. A correct horizon is at most a minute
+/// ahead of the cluster's time.
 const HORIZON_AHEAD_MAX: Duration = Duration::from_mins(10);
 const LINKS_WITHIN: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -39,7 +43,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct Driver {
     pub(super) addresses: Vec<String>,
     pub(super) nodes: NodeSet,
-    /// See [`Survey::needed`].
+    /// The number of nodes that must give the same answer: f + 1 if nodes may be Byzantine, and otherwise 1.
     pub needed: usize,
     pub(super) token: Token,
     pub(super) operator: Option<Arc<dyn Operator>>,
@@ -97,8 +101,9 @@ impl Driver {
                 return Err(Failure::new(Kind::ServerError, message));
             }
             let operator = self.operator.as_deref().ok_or_else(missing_key)?;
-            // While a restore is frozen, every version also carries the signature of the version that
-            // finishes the restore, so that the nodes can finish it after any version.
+            // Between the freezing of a restore's old groups and the switch to the new ones, every version
+            // also carries the signature of the version that makes the switch. So the nodes can finish the
+            // restore after any version.
             if let Some(mut switch) = next.switch_of_restore() {
                 sign_catalog(operator, &mut switch)?;
                 next.set_switch_signature(switch.signature);
@@ -278,14 +283,15 @@ impl Driver {
         }
     }
 
-    /// Makes every node adopt a committed catalog, and waits until `needed` have.
+    /// Makes every node adopt a committed catalog, and waits until `needed` have. `query` is appended to the
+    /// path, such as `?durable` to have it stored first.
     pub async fn distribute(&self, catalog: &Catalog, query: &str, needed: usize) -> Answers {
-        let (path, body, begun) = (&format!("/catalog/adopt{query}"), &catalog.encode(), env::now());
+        let (path, body, started) = (&format!("/catalog/adopt{query}"), &catalog.encode(), env::now());
         let ask = |address| async move {
             let post = async || self.post(address, path, body, self.wait).await;
             let is_final =
                 |answer: &Result<_, _>| !matches!(answer, Err(ClientError::Refused { status: 503, .. }));
-            env::poll(self.wait.saturating_sub(env::since(begun)), PAUSE, post, is_final).await
+            env::poll(self.wait.saturating_sub(env::since(started)), PAUSE, post, is_final).await
         };
         poll(&self.addresses, usize::MAX, GRACE, ask, |answers| needed <= answers.confirmations()).await
     }

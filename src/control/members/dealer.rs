@@ -1,12 +1,13 @@
 //! Generates threshold keys for new groups. The operator's command is the trusted dealer: it creates the key
-//! shares and encrypts each to its member. Each dealing uses a fresh seed, which is never stored.
+//! shares and encrypts each to its member. The result is called a *dealing*. Each dealing uses a fresh seed,
+//! which is never stored.
 
 use super::{Failure, Kind};
 use quorate_catalog::{CATALOG_BYTES_MAX, Catalog};
 use quorate_core::crypto::threshold::{Dealing, Recipients};
 use quorate_replica::sync::env::random_bytes;
 
-/// Gives the new classes and the new targets of a catalog the threshold keys that they need.
+/// Adds the threshold keys that a catalog lacks, for new classes and for the new members of moving classes.
 pub fn deal_catalog(next: Catalog) -> Result<Catalog, Failure> {
     deal_with(next, |recipients| Dealing::deal(recipients, &random_bytes()))
 }

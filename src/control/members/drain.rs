@@ -73,12 +73,13 @@ impl Control<'_> {
         None
     }
 
+    /// Drains the node, and waits until it leads only the `kept` groups that no other member could lead.
     /// Returns false if the node could not record its drain for healing.
     async fn hand_over_leaderships(&self, id: u32, client: &Client, kept: u64) -> Result<bool, Failure> {
-        let (begun, mut asked) = (env::now(), env::now());
+        let (started, mut asked) = (env::now(), env::now());
         let answer: Value = serde_json::from_str(&client.post("/drain").await?.body).unwrap_or_default();
         while let led @ 1.. = client.status().await?.groups.led.saturating_sub(kept) {
-            if self.wait <= env::since(begun) {
+            if self.wait <= env::since(started) {
                 let message = format!(
                     "node {id} still leads {led} of its groups after {} s, because no other voter has taken over; start the nodes that \
                      are down or undo their drains (`quorate ctl groups list` shows the leaders), or undo this with `quorate ctl drain --undo`",

@@ -1,5 +1,9 @@
 //! [`Edit`] is one atomic change of the members of group 1, the consensus group that stores the cluster's
 //! membership. [`Rules`] checks and signs edits. Nothing here does I/O.
+//!
+//! In a protocol *with learners*, such as Raft, nodes join and leave as learners and vote by joint consensus.
+//! In one without, which is Byzantine-tolerant, each change is a single request that the operator signs.
+//! `now` is always the committed membership.
 
 use super::dealer::invalid_key;
 use super::operator::{Operator, Signing, missing_key};
@@ -50,10 +54,11 @@ pub struct Rules {
     pub cluster: ClusterId,
     /// The key that approves memberships, where group 1 has learners.
     pub operator: Option<VerifyingKey>,
-    /// The window and the checkpoint interval that a signed request must name.
+    /// The size of the log window and the checkpoint interval, in slots. A signed request must name both.
     pub schedule: (u64, u64),
     /// The new number of Byzantine nodes to tolerate (f), if it changes.
     pub faulty: Option<u8>,
+    /// Allows a membership that would have no quorum among the running nodes.
     pub force: bool,
     /// Whether the caller is an embedded engine, which reaches only its own replica. Error messages then
     /// mention no command-line flags.
@@ -111,7 +116,8 @@ impl Edit {
             Edit::Remove(id) => next.retire(plan::position_of(*id, now).map_err(Failure::usage)?),
             Edit::Rekey(keys) => {
                 let position = plan::position_of(keys.id, now).map_err(Failure::usage)?;
-                // Only the old key is replaced. After two rotations by other commands, the new key is itself a revoked one.
+                // Replace the key only if the old one is still listed. If other commands have rotated the
+                // keys twice since, the new key has itself been revoked.
                 if let Some(listed) =
                     next.members.iter_mut().find(|it| (it.id, it.key) == (position, keys.old))
                 {
@@ -206,6 +212,8 @@ impl Rules {
         self.protocol.quorum(membership.voters().len(), membership.faulty)
     }
 
+    /// Turns the edited members `next` into the membership of the next epoch. In a Byzantine-tolerant group,
+    /// fails if they cannot tolerate f faults, or if at most f of the current members remain.
     fn next_epoch(&self, now: &Membership, next: Membership) -> Result<Membership, Failure> {
         if self.protocol.has_learners() {
             return Ok(now.change_to(Membership { approval: Vec::new(), ..next }));

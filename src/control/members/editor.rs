@@ -67,7 +67,9 @@ struct Attempts {
     /// The epoch on which the request is based, and the request. It is built once, so that every member gets
     /// the same request.
     request: Option<(u64, Vec<u8>)>,
+    /// When the group last accepted the request.
     accepted: Option<Instant>,
+    /// The epoch and `View::progress` at the last attempt. A change restarts the timeout.
     progress: Option<(u64, Option<u64>)>,
     note: Option<String>,
 }
@@ -86,6 +88,8 @@ impl<G: Group> Editor<'_, G> {
         self.reach(Some(edit), false).await
     }
 
+    /// Repeats `attempt` until it succeeds, fails for good, or makes no progress for `wait`. Without an edit,
+    /// it only waits for a running change to end.
     async fn reach(&self, edit: Option<&Edit>, is_dry_run: bool) -> Result<View, Failure> {
         let (mut run, mut progressed, mut reported) = (Attempts::default(), env::now(), env::now());
         let mut refused: Option<Instant> = None;
@@ -117,6 +121,8 @@ impl<G: Group> Editor<'_, G> {
         }
     }
 
+    /// Reads the group's state, and submits the edit unless it has been made. Succeeds once it has been made,
+    /// or for a dry run once it is accepted.
     async fn attempt(
         &self,
         edit: Option<&Edit>,

@@ -50,6 +50,7 @@ pub(super) struct Executor<'a> {
     /// the caller.
     joiner: Option<&'a Joiner>,
     request: &'a Request,
+    /// Whether a step that may change the cluster has been started.
     has_begun: bool,
     pub view: View,
     /// The newest committed catalog that this executor has seen.
@@ -115,6 +116,7 @@ impl<'a> Executor<'a> {
         Ok(Ended::Complete)
     }
 
+    /// Carries out one step. `operation` is the recorded operation that the step belongs to, if any.
     async fn take(
         &mut self,
         step: &Step,
@@ -188,6 +190,7 @@ impl<'a> Executor<'a> {
         Resizer { driver, nodes, level, catalog: &mut self.catalog, answering }
     }
 
+    /// Removes the operation's record from the catalog.
     async fn finish(&mut self, driver: &Driver, change: &NodeChange) -> Result<(), Failure> {
         for _ in 0..stages_max(&self.catalog) {
             if !self.has_record(change) {
@@ -205,12 +208,12 @@ impl<'a> Executor<'a> {
     /// before the node is added, because a node without it would accept a forged catalog from a faulty
     /// member.
     async fn hand_over(&self, new: &Joiner) -> Result<(), Failure> {
-        let (client, begun, mut has_reported) = (self.client(&new.member.admin), env::now(), false);
+        let (client, started, mut has_reported) = (self.client(&new.member.admin), env::now(), false);
         while self.catalog.signature.is_some() {
             match client.post_body("/catalog/adopt?durable", &self.catalog.encode()).await {
                 Ok(_) => break,
                 Err(ClientError::Connect { .. } | ClientError::Refused { status: 503, .. })
-                    if env::since(begun) < self.control.wait => {}
+                    if env::since(started) < self.control.wait => {}
                 Err(error) => {
                     let message =
                         format!("node {} must store the signed catalog before it is added: {error}", new.id);
@@ -247,6 +250,8 @@ impl<'a> Executor<'a> {
         }
     }
 
+    /// Once the new node is a member, gives the caller the contents of its *charter file*, from which the
+    /// node learns the members when it starts.
     fn hand_out_charter(&mut self) -> Result<(), Failure> {
         let View { membership: now, certificates, .. } = &self.view;
         let joined = self.joiner.take_if(|new| has_joined(new.id, &new.member, now));
@@ -260,7 +265,8 @@ impl<'a> Executor<'a> {
                 ));
             }
         } else if now.learners.contains(new.member.id) {
-            // Only for a learner: a node does not vote until its log has reached the membership in this file.
+            // Only a learner gets the file, because a node does not vote until its log has reached the
+            // membership in it.
             let catalog = Some(&self.catalog).filter(|catalog| catalog.signature.is_some());
             admitted(&[EpochCertificate::unsigned(Vote::default(), now.clone())], catalog)?;
         }
@@ -271,11 +277,11 @@ impl<'a> Executor<'a> {
     /// queued writes since the plan was made, and may queue more while it answers those clients.
     async fn release(&self, id: MemberId, accepts_loss: bool) -> Result<(), Failure> {
         let Ok(member) = rekey::member(id, &self.view.membership) else { return Ok(()) };
-        let (client, mut asked, begun) = (self.client(&member.admin), None, env::now());
+        let (client, mut asked, started) = (self.client(&member.admin), None, env::now());
         let mut has_left = !self.remote.rules.protocol.has_learners();
         while let Some(status) = nodes::ask(&member.admin, "/statusz", self.remote.config).await {
             match queued_writes(&status) {
-                count if 0 < count && !accepts_loss && self.control.wait <= env::since(begun) => {
+                count if 0 < count && !accepts_loss && self.control.wait <= env::since(started) => {
                     let message = format!(
                         "node {id} holds {count} queued writes that have not run; reconnect or restart it, or pass --accept-data-loss to risk them"
                     );

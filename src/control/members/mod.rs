@@ -83,7 +83,7 @@ async fn with_retries<T, F>(wait: Duration, step: impl Fn() -> F) -> Result<T, F
 where
     F: Future<Output = Result<T, Failure>>,
 {
-    let begun = env::now();
+    let started = env::now();
     loop {
         let result = step().await;
         let limit = match result.as_ref().map_err(|why| why.kind) {
@@ -91,7 +91,7 @@ where
             Err(Kind::ServerError | Kind::NoConnection) => wait.min(LAG_MAX),
             _ => Duration::ZERO,
         };
-        if limit <= env::since(begun) {
+        if limit <= env::since(started) {
             return result;
         }
         env::sleep(4 * PAUSE).await;

@@ -1,5 +1,7 @@
-//! [`Mover`] moves consensus groups to other nodes or protocols, by carrying out the stages that [`Moves`]
-//! yields. All its state is in the catalog, so another command can continue an interrupted move.
+//! [`Mover`] moves consensus groups to other nodes or protocols, by carrying out the *stages* that [`Moves`]
+//! yields. A stage begins a move by publishing its target members, brings the groups to their targets, or
+//! ends a switch of protocol. All its state is in the catalog, so another command can continue an interrupted
+//! move.
 
 use super::catalog::Driver;
 use super::rounds::{Ended, Rounds};

@@ -91,6 +91,7 @@ impl Nodes {
         Some(all.iter().max_by_key(rank)?.follow(config.cluster.id, config.cluster.operator?))
     }
 
+    /// Updates the operator key and the newest trustworthy membership from the answers so far.
     fn choose(&mut self, config: &Resolved) {
         self.rules.operator = self.rotated_operator(config).or(config.cluster.operator);
         self.needs_signature = self.answers.iter().any(|(_, answer)| answer["needs_signature"] == true);

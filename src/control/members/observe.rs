@@ -25,10 +25,12 @@ fn capacity(status: &Value) -> Option<Capacity> {
     serde_json::from_value(status["capacity"].clone()).ok()
 }
 
+/// Adds the region and the capacity of a new node. With `may_start`, it first waits briefly for the node to
+/// answer, and records whether it runs.
 async fn observe_joiner(observed: &mut Observed, joiner: &Member, may_start: bool, config: &Resolved) {
-    let begun = env::now();
+    let started = env::now();
     while may_start && observed.joiner_runs && nodes::ask(&joiner.admin, "/members", config).await.is_none() {
-        observed.joiner_runs = env::since(begun) < STARTS_WITHIN;
+        observed.joiner_runs = env::since(started) < STARTS_WITHIN;
         env::sleep(PAUSE).await;
     }
     observed.region = nodes::region(&joiner.admin, config).await;

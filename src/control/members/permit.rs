@@ -91,11 +91,18 @@ pub(crate) async fn permit(
     let (key, mut parts) =
         (driver.operator.as_ref().and_then(|it| it.key()).ok_or_else(missing_key)?, Vec::new());
     for (protocol, when) in switches {
-        let begun = catalog.begin_switch(name, *protocol, &survey.cluster)?.ok_or(ChangeError::Contended)?;
-        let mut begun = deal_catalog(begun)?;
-        parts.extend(Permit::split(&catalog, &mut begun, (name, *when), key, &random_bytes()));
-        catalog = begun.end_switch(begun.named(name).expect("a switch keeps its class"));
-        parts.extend(Permit::split(&begun, &mut catalog, (name, Trigger::Switched), key, &random_bytes()));
+        let switching =
+            catalog.begin_switch(name, *protocol, &survey.cluster)?.ok_or(ChangeError::Contended)?;
+        let mut switching = deal_catalog(switching)?;
+        parts.extend(Permit::split(&catalog, &mut switching, (name, *when), key, &random_bytes()));
+        catalog = switching.end_switch(switching.named(name).expect("a switch keeps its class"));
+        parts.extend(Permit::split(
+            &switching,
+            &mut catalog,
+            (name, Trigger::Switched),
+            key,
+            &random_bytes(),
+        ));
     }
     driver.progress(&format!("handing {} shares to the members of {name}", parts.len()));
     // Send the shares of the first step last, so that an interrupted command leaves no switch that could

@@ -75,7 +75,7 @@ pub async fn await_members(
     token: &Token,
     wait: Duration,
 ) -> Vec<MemberId> {
-    let (mut asked, mut current, begun): (Vec<String>, Vec<String>, _) =
+    let (mut asked, mut current, started): (Vec<String>, Vec<String>, _) =
         (nodes::admins(now).collect(), Vec::new(), env::now());
     let mut is_late = false;
     while !asked.is_empty() {
@@ -84,7 +84,7 @@ pub async fn await_members(
             let epoch = answer["stored_epoch"].as_u64().or(answer["epoch"].as_u64());
             if Some(now.epoch) <= epoch {
                 current.push(address);
-            } else if env::since(begun) < wait {
+            } else if env::since(started) < wait {
                 if is_late && has_learners(config) && answer["epoch"].as_u64() < Some(now.epoch) {
                     // Ignore the result, because the next round shows whether the node has the membership.
                     let _ = hand_over(&address, now, token).await;

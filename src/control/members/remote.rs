@@ -30,6 +30,8 @@ pub(super) struct Remote<'a> {
     known: RefCell<Known>,
 }
 
+/// What earlier requests have shown: the admin addresses to ask, the leader's address, and the newest
+/// membership.
 #[derive(Clone)]
 struct Known {
     addresses: Vec<String>,
@@ -74,11 +76,12 @@ impl<'a> Remote<'a> {
         self.known.borrow().membership.clone()
     }
 
+    /// The state of a Byzantine-tolerant group 1, as more than f members report it.
     async fn view_of_members(&self) -> Result<View, Pending> {
         let addresses = self.known.borrow().addresses.clone();
-        let standing = VerifiedMembership::ask(&addresses, self.config, self.control.lost.as_deref()).await;
+        let verified = VerifiedMembership::ask(&addresses, self.config, self.control.lost.as_deref()).await;
         let VerifiedMembership { membership, certificates, answering, is_settled } =
-            standing.map_err(|failure| Pending::Waiting(failure.message))?;
+            verified.map_err(|failure| Pending::Waiting(failure.message))?;
         let mut known = self.known.borrow_mut();
         let is_stale = membership.epoch < known.membership.epoch;
         if is_settled && !is_stale {
@@ -96,6 +99,7 @@ impl<'a> Remote<'a> {
         })
     }
 
+    /// The state of a group 1 with learners, as its leader reports it.
     async fn view_of_leader(&self, joiner: Option<MemberId>) -> Result<View, Pending> {
         let leaderless = "no node of group 1 takes the request; start a majority of the voters";
         let (address, membership, answer) =

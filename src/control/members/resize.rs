@@ -2,7 +2,8 @@
 //!
 //! The phases are `Copying` (the old groups still serve), `Paused` (commands wait), `Frozen` (the last writes
 //! are copied) and `Switched` (the new groups serve). The next step always follows from the catalog and the
-//! nodes' reports, so another command can continue an interrupted resize.
+//! nodes' reports, so another command can continue an interrupted resize. A *fence* makes a group refuse the
+//! keys that it does not own in the current phase.
 
 use super::catalog::Driver;
 use super::nodes::ANSWER_WITHIN;
@@ -176,6 +177,8 @@ impl Resizer<'_> {
         }
     }
 
+    /// Makes the groups of a class install the fences that the catalog now prescribes. `class` is the id of
+    /// its first group.
     pub(super) async fn fence(&self, class: u32) -> Result<(), Failure> {
         let path = &format!("/catalog/resize?fence={class}");
         with_retries(self.driver.wait, || self.driver.step(path, self.catalog.encode(), &[])).await.map(drop)
@@ -209,7 +212,8 @@ impl Resizer<'_> {
         serde_json::from_value(self.driver.post(address, &path, &body, ANSWER_WITHIN).await.ok()?).ok()
     }
 
-    /// Assigns each old group that no node is copying yet to one of its members.
+    /// Assigns each old group that no node is copying yet to one of its members, preferring those with the
+    /// fewest assignments.
     async fn begin_copies(&mut self, resize: &Resize) -> Result<(), String> {
         let reports = self.ask(true).await;
         let mut orders = vec![Vec::new(); reports.len()];
@@ -243,8 +247,10 @@ impl Resizer<'_> {
         Ok(())
     }
 
+    /// Polls the nodes until the copy of every old group `is_ready`. Fails if a copy reports an error, or its
+    /// node stops answering.
     async fn await_copies(&mut self, resize: &Resize, is_ready: fn(&Copying) -> bool) -> Result<(), String> {
-        let (is_serving, mut heard, mut shown) = (resize.phase == Phase::Copying, env::now(), env::now());
+        let (is_serving, mut last_seen, mut shown) = (resize.phase == Phase::Copying, env::now(), env::now());
         loop {
             let reports = self.ask(is_serving).await;
             let all = reports
@@ -258,8 +264,8 @@ impl Resizer<'_> {
             }
             match resize.from.clone().find(|id| !copies.contains_key(id)) {
                 None if copies.values().all(|(_, copy)| is_ready(copy)) => return Ok(()),
-                None => heard = env::now(),
-                Some(_) if is_serving && env::since(heard) < SILENCE_MAX => {}
+                None => last_seen = env::now(),
+                Some(_) if is_serving && env::since(last_seen) < SILENCE_MAX => {}
                 Some(id) => return Err(format!("the node that copies group {id} has stopped")),
             }
             if SHOW_EVERY <= env::since(shown) {

@@ -44,7 +44,9 @@ struct Relay {
     #[serde(skip)]
     address: String,
     node: u8,
+    /// The node's wall clock.
     time_ms: u64,
+    /// The largest batch that the node accepts.
     piece_bytes: usize,
 }
 
@@ -169,6 +171,7 @@ impl Resizer<'_> {
         self.catalog.resize().is_some_and(|it| it.to == new.ids() && it.phase != Phase::Cancelled)
     }
 
+    /// Rolls the restore back, which drops the new groups.
     async fn take_back(&mut self, new: &Class) -> Result<(), Failure> {
         while self.is_restoring(new) {
             self.publish(self.catalog.with_phase(None)).await?;
@@ -187,6 +190,8 @@ impl Resizer<'_> {
         Ok(self.is_restoring(new))
     }
 
+    /// Reads the backup partition by partition, sends its keys to the new groups, and waits until they
+    /// confirm that they have all.
     async fn fill(
         &mut self,
         backup: &ClassBackup,
@@ -277,10 +282,12 @@ impl<'a> Upload<'a> {
         let (members, is_eventual) = (new.members.and(up), new.protocol.capabilities().is_eventual());
         let (mut first, others): (Vec<_>, _) =
             relays.into_iter().partition(|it| members.contains(NodeId(it.node)));
-        // Each attempt has other group ids, and so starts with another node.
+        // Start with another node in each attempt. The ids of the new groups differ between attempts, so they
+        // serve as the counter.
         let turn = (new.first_group.0 / new.partitions) as usize % first.len().max(1);
         first.rotate_left(turn);
-        // Another replica of an eventual group might lack the earlier batches, and would take the rest as concurrent writes.
+        // An eventual class is filled through one member only. Another replica might lack the earlier
+        // batches, and would take the rest as concurrent writes.
         match is_eventual {
             true => first.truncate(1),
             false => first.extend(others),
@@ -322,7 +329,7 @@ impl<'a> Upload<'a> {
     /// Sends a batch, and retries through other relays. Retries are safe, because a repeated batch has no
     /// further effect.
     async fn send(&self, group: GroupId, batch: &[u8]) -> Result<(), Failure> {
-        let (path, begun, mut refusals) = (format!("{PATH}?group={group}"), env::now(), 0);
+        let (path, started, mut refusals) = (format!("{PATH}?group={group}"), env::now(), 0);
         loop {
             let at = self.current.get();
             let Err(error) = self.driver.post(&self.relays[at].address, &path, batch, SEND_WITHIN).await
@@ -332,7 +339,7 @@ impl<'a> Upload<'a> {
             // One node may lag or be faulty, so a refusal is final only when every relay has refused.
             refusals += usize::from(matches!(error, ClientError::Refused { status, .. } if status != 503));
             let is_gone = self.copies_needed.is_some() && !matches!(error, ClientError::Refused { .. });
-            if is_gone || self.relays.len() < refusals || self.driver.wait <= env::since(begun) {
+            if is_gone || self.relays.len() < refusals || self.driver.wait <= env::since(started) {
                 return Err(error.into());
             }
             self.current.set((at + 1) % self.relays.len());

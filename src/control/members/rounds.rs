@@ -57,7 +57,9 @@ struct Open<'a> {
     placement: &'a Placement,
     /// The hosts that have reported that the group has reached its target.
     done: NodeSet,
+    /// When the operator's signed request was last sent.
     submitted: Option<Instant>,
+    /// A node's explanation of what the group is waiting for.
     note: Option<String>,
 }
 
@@ -78,13 +80,13 @@ impl<'a> Rounds<'a> {
 
     /// Returns the nodes that answer. It first waits until `awaited` is among them.
     pub async fn answering(&mut self, awaited: Option<MemberId>) -> Result<NodeSet, Failure> {
-        let (begun, mut has_reported) = (env::now(), false);
+        let (started, mut has_reported) = (env::now(), false);
         loop {
             let answering: NodeSet = self.ask("", &[]).await.into_keys().collect();
             let Some(id) = awaited.filter(|id| !answering.contains(id.position())) else {
                 return Ok(answering);
             };
-            if self.driver.wait <= env::since(begun) {
+            if self.driver.wait <= env::since(started) {
                 let why = format!("node {id} is to host groups, but does not answer; start it");
                 return Err(Failure::new(Kind::Unhealthy, why));
             }
@@ -216,9 +218,9 @@ impl<'a> Rounds<'a> {
             .collect();
         let (body, driver) = (json!({ "catalog": digest, "groups": groups }).to_string(), self.driver);
         let ask = |address| driver.post(address, "/catalog/move", body.as_bytes(), ANSWER_WITHIN);
-        let begun = env::now();
+        let started = env::now();
         let answers = poll(&addresses, usize::MAX, ANSWER_WITHIN, ask, |_| true).await;
-        if ANSWER_WITHIN / 2 <= env::since(begun) {
+        if ANSWER_WITHIN / 2 <= env::since(started) {
             let is_quick = |address: &String| {
                 let is_refusal = |error: &ClientError| matches!(error, ClientError::Refused { .. });
                 answers.values.iter().any(|(other, _)| other == address)

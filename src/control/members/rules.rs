@@ -37,7 +37,7 @@ pub(crate) fn check_position(id: MemberId, nodes: &Membership, catalog: &Catalog
     }
 }
 
-/// Refuses a stage that some class could not complete with the nodes in `up`.
+/// Refuses a stage of a move if some class could not complete it with the nodes in `up`.
 pub fn check(catalog: &Catalog, stage: &Stage, up: NodeSet) -> Result<(), Failure> {
     match stage {
         Stage::EndSwitch(class) => check_switch(class, up),

@@ -1,5 +1,6 @@
 //! [`Setting`] is a step of a cluster change that consists of publishing one version of the catalog. Memory
-//! quotas, the number of shards and the operator key change by such steps.
+//! quotas, the number of shards and the operator key change by such steps. A *rotation* replaces the operator
+//! key: one step records the new key, and another revokes the old one once all groups have the new.
 
 use super::catalog::Driver;
 use super::nodes::ANSWER_WITHIN;

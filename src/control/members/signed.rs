@@ -98,7 +98,9 @@ struct Answers {
     found: Vec<(NodeId, EpochCertificate)>,
     /// The current epoch of each node that has ordered the change to the next epoch.
     ending: Vec<u64>,
+    /// The error for each address that gave no valid answer.
     failed: Vec<String>,
+    /// How many of those could not be connected to.
     silent: usize,
 }
 
@@ -118,6 +120,8 @@ impl Answers {
             }
         }
     }
+    /// Chooses the membership: the last one that `chain` proves, or a later one that more than f nodes report
+    /// identically.
     fn evaluate(&self, chain: &CertificateChain) -> Result<VerifiedMembership, Failure> {
         let (known, certificates) = (chain.latest(), chain.charters());
         let is_reported = |epoch| {

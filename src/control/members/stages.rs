@@ -44,11 +44,11 @@ impl Moves {
             return Ok(moving.or_else(|| catalog.active().find(|class| class.is_switching()).map(end_switch)));
         };
         let operations = &catalog.sections.operations;
-        let place = |change: &NodeChange| {
+        let index = |change: &NodeChange| {
             operations.iter().position(|it| it.change == *change).ok_or_else(|| withdrawn(change))
         };
-        let place = self.operation.as_ref().map(place).transpose()?;
-        let must_publish = place.is_some_and(|at| !operations[at].is_final)
+        let index = self.operation.as_ref().map(index).transpose()?;
+        let must_publish = index.is_some_and(|at| !operations[at].is_final)
             || self.fence.is_some_and(|version| catalog.nodes_changed <= version);
         let mut stage = match next(request, catalog, must_publish) {
             Err(MoveError::Switching { class, .. }) => catalog
@@ -62,13 +62,16 @@ impl Moves {
         };
         // Mark the operation as final in the same version that begins the move, so that a cancellation either
         // comes first or is refused.
-        if let (Some(Stage::Begin(next)), Some(at)) = (&mut stage, place) {
+        if let (Some(Stage::Begin(next)), Some(at)) = (&mut stage, index) {
             next.sections.operations[at].is_final = true;
         }
         Ok(stage)
     }
 }
 
+/// The next stage of `request`. Any move that must precede it, any new era for changed keys and any earlier
+/// move that it waits for come first. With `must_publish`, a catalog version is published even if no class
+/// changes.
 fn next(request: &Move, catalog: &Catalog, must_publish: bool) -> Result<Option<Stage>, MoveError> {
     if let Some(preceding) = request.preceding(catalog)
         && let Some(stage) = next(&preceding, catalog, false)?

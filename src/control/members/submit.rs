@@ -35,7 +35,8 @@ const REFUSAL_AFTER: Duration = Duration::from_secs(2);
 /// How often a change is planned again because another command has changed the catalog.
 const PLANS_MAX: usize = 8;
 
-/// Receives the content of a new node's charter file.
+/// Receives the content of a new node's *charter file*, from which the node learns the members when it
+/// starts.
 pub type Admitted<'a> = &'a dyn Fn(&[EpochCertificate], Option<&Catalog>) -> Result<(), Failure>;
 
 /// Access to a cluster, for changing it.
@@ -89,6 +90,7 @@ impl<'a> Control<'a> {
         }
     }
 
+    /// Plans and executes a request, and plans again if another command changes the catalog first.
     pub(super) async fn change(&self, request: &Request, options: &Options) -> Result<Outcome, Stopped> {
         planner::check_supported(self.config()?.group.protocol.capabilities(), request, options)?;
         let mut remote = Remote::connect(self).await?;
@@ -199,6 +201,7 @@ impl<'a> Control<'a> {
         }
     }
 
+    /// Loads the current operator key, and pairs it with the `new` one for a rotation.
     fn rotating(
         &self,
         remote: &Remote<'_>,
@@ -271,6 +274,7 @@ impl<'a> Control<'a> {
         }
     }
 
+    /// Leaves out the address of the `lost` node.
     pub(super) fn askable(&self, addresses: impl Iterator<Item = String>) -> Vec<String> {
         addresses.filter(|address| self.lost.as_ref() != Some(address)).collect()
     }

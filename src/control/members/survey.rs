@@ -19,6 +19,7 @@ use std::time::Duration;
 const GRACE: Duration = Duration::from_secs(2);
 /// The smallest cluster that tolerates a Byzantine node.
 const BYZANTINE_NODES_MIN: usize = 4;
+/// The fields of `GET /catalog` on which the nodes must agree.
 const AGREED: &[&str] = &["catalog", "nodes", "operator", "clients"];
 
 /// The cluster to survey.
@@ -64,7 +65,7 @@ impl Survey {
         ids.unwrap_or_default().as_array().into_iter().flatten().filter_map(id_in).collect()
     }
 
-    /// [`Survey::take`] for a caller that may have verified the number of nodes.
+    /// [`Survey::take`] for a caller that may have verified the number of nodes, `size`.
     pub(super) async fn among(
         target: &Target<'_>,
         size: Option<usize>,
@@ -83,6 +84,7 @@ impl Survey {
         )
     }
 
+    /// Builds the survey from the nodes' answers, trusting only what `needed` of them report.
     fn of(
         target: &Target<'_>,
         size: Option<usize>,
@@ -135,7 +137,8 @@ impl Survey {
         if is_signed && !catalog.needs_signature(&catalog) {
             check_operators(answers)?;
         }
-        // Failing here leaves no half-created class behind. A node that is merely slow is asked again later.
+        // The first Byzantine-tolerant class needs all nodes. Check that now, because failing here leaves no
+        // half-created class behind. A node that is merely slow is asked again later.
         if adds_byzantine && !catalog.has_byzantine_group() && !answers.errors.is_empty() {
             require_all(with_data, target.addresses, answers)?;
         }

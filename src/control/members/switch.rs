@@ -194,17 +194,17 @@ pub(crate) async fn await_quorum(
         counts.arrange();
         counts.iter().rev().nth(needed - 1).map_or(0, |count| total.min(*count))
     };
-    let (mut shown, mut moved) = (None, env::now());
+    let (mut shown, mut progressed_at) = (None, env::now());
     loop {
         let count = done(&ask(addresses, class, |answers| done(answers) == total).await);
         if shown < Some(count) {
-            (shown, moved) = (Some(count), env::now());
+            (shown, progressed_at) = (Some(count), env::now());
             driver.progress(&format!("switched {count} of {total} groups"));
         }
         if count == total {
             return Ok(());
         }
-        if driver.wait <= env::since(moved) {
+        if driver.wait <= env::since(progressed_at) {
             let message = format!(
                 "{count} of the {total} groups of {:?} have switched to {} on the {needed} members that are needed; the nodes go on by \
                  themselves, so start the members that are down, and repeat the command",

@@ -37,7 +37,7 @@ pub enum Trust {
         /// Start from the initial table.
         resets: bool,
     },
-    /// Names the nodes that copy the keys in the next resize.
+    /// Names the nodes that are trusted to copy the keys in the next resize.
     Copiers(NodeSet),
 }
 
@@ -104,7 +104,7 @@ impl Trust {
             Trust::Users { argv, resets } => {
                 Some(next_users(driver, catalog, &mut policy, argv, *resets).await?)
             }
-            // A deletion that names no user changes no user, but adds the salt to the table.
+            // Deleting no users changes no user, but adds the salt to the table.
             Trust::Enable(_) => {
                 Some(next_users(driver, catalog, &mut policy, &[DELETE_USERS.into()], false).await?)
             }

@@ -1,4 +1,5 @@
-//! Submits queued writes to the groups that own their keys.
+//! Submits *queued writes*, which a node has stored while their group was unreachable, to the groups that own
+//! their keys.
 //!
 //! Each write names the group for which it was queued, its *origin*. If a resize has replaced that group, the
 //! write goes to the groups that own its keys now. The new groups have a copy of the origin's record of
@@ -28,6 +29,7 @@ const SPLIT: &str =
 
 /// The oldest pending writes of one origin, with their sequence numbers. Never empty.
 pub(super) struct Batch {
+    /// The id of the queue that holds the writes.
     pub queue: u64,
     pub writes: Vec<(u64, Write)>,
     /// Whether the queue is that of a removed node.
@@ -119,6 +121,8 @@ pub(super) async fn submit(access: &GroupAccess, batch: &Batch) -> Vec<Outcome> 
     call(access, batch.origin(), body, true).await.iter().flat_map(outcomes).collect()
 }
 
+/// Like `submit`, after a resize has replaced the origin: sends the writes to the groups that own their keys
+/// now.
 async fn follow(access: &GroupAccess, batch: &Batch) -> Vec<Outcome> {
     let routes = access.directory.routes().latest();
     let class = class_of(&routes.router, &batch.writes[0].1);

@@ -8,7 +8,8 @@
 //! as a datagram to each member to which it has no link. The receiver knows the key of the datagram's MAC
 //! from the sender's earlier heartbeats.
 //!
-//! The [`Report`] for Sentinel clients is shorter than a row, so earlier releases skip it.
+//! A heartbeat ends with a [`Report`] for Sentinel clients. That is shorter than a row, so the two can be
+//! told apart.
 //!
 //! ```text
 //! heartbeat   0 · key [32] · row... · report
@@ -32,7 +33,9 @@ pub(super) struct Row {
     pub node: NodeId,
     /// The member's incarnation, and a number that rises within it.
     version: (u64, u64),
+    /// The nodes to which it has a working link.
     pub linked: NodeSet,
+    /// The nodes without a link whose datagrams it receives.
     pub hears: NodeSet,
 }
 
@@ -59,6 +62,7 @@ impl Row {
 struct Peer {
     /// When its last heartbeat arrived, or its link came up. `None` while the link is down.
     beat: Option<Instant>,
+    /// The key of the MAC of its datagrams.
     key: Option<[u8; 32]>,
     /// The arrival time and the row version of the peer's last datagram.
     datagram: Option<(Instant, (u64, u64))>,
@@ -133,10 +137,10 @@ impl Gossip {
         sender.report = Report::decode(report);
         for row in rows.iter().map(Row::decode) {
             let Some(peer) = self.peers.get_mut(&row.node) else { continue };
-            // A relayed row can be old or forged, so it never replaces a row that came directly from its
+            // A relayed row can be old or forged, so it is used only while nothing arrives directly from its
             // node.
-            let is_news = |(at, held): (Instant, Row)| {
-                held.version < row.version || !is_recent(at, now) && held.version != row.version
+            let is_news = |(at, stored): (Instant, Row)| {
+                stored.version < row.version || !is_recent(at, now) && stored.version != row.version
             };
             if row.node == from || !peer.is_linked(now) && !peer.is_heard(now) && peer.row.is_none_or(is_news)
             {

@@ -41,6 +41,7 @@ struct Answer {
 pub(super) struct HandoverClient {
     directory: Directory,
     members: Vec<Member>,
+    /// The number of failed requests so far, which selects the member to ask.
     failures: usize,
     token: Option<Token>,
     key: Option<SigningKey>,

@@ -5,7 +5,8 @@
 //! block    MARK · length u32 · checksum [16] · record...
 //! record   length u32 · bytes
 //! ```
-//! Each append is one block and one sync, so only the last block can be torn. The first is written with the file, under another name.
+//! Each append is one block and one sync, so only the last block can be torn. The first block cannot, because
+//! it is written under a temporary name before the file is renamed.
 
 use quorate_replica::sync::env;
 use quorate_runtime::fs::{self, File};

@@ -1,6 +1,9 @@
 //! The thread that exchanges heartbeats, and publishes the node's [`Connectivity`] to its status, its front
 //! ends and its log. It also detects outages of groups, tracks the masters for Sentinel clients, and renews
 //! the lease on the node's copy of the users.
+//!
+//! A *row* is one node's list of the nodes that it reaches. A *side* is a set of nodes that reach each other
+//! during a network split.
 
 use super::gossip::{DATAGRAM_BYTES, Gossip, Row};
 use super::removal;
@@ -121,6 +124,8 @@ fn open_socket(address: &str) -> io::Result<(UdpSocket, Sender<Round>)> {
 }
 
 impl Monitor {
+    /// Reads the heartbeats and datagrams, publishes the connectivity, and updates the outages and the lease.
+    /// With `sends`, it also sends this node's heartbeat.
     fn step(&mut self, now: Instant, sends: bool) {
         let (facts, current) = (self.status.facts(), self.directory.membership().latest());
         let (membership, me) = (&current.membership, self.directory.config().node.id);
@@ -223,8 +228,8 @@ impl Monitor {
 
     fn publish(&mut self, now: Instant, view: Connectivity, membership: &Membership) {
         let (side, me) = (view.own_side(), self.directory.config().node.id);
-        let is_apart = |node: &NodeId| *node != me && !side.contains(&membership.id_at(*node).get());
-        let apart = membership.nodes().iter().filter(is_apart).collect();
+        let is_on_other_side = |node: &NodeId| *node != me && !side.contains(&membership.id_at(*node).get());
+        let apart = membership.nodes().iter().filter(is_on_other_side).collect();
         let (routes, catalog) = (self.directory.routes().latest(), &self.directory.latest().catalog);
         let short = catalog.active().filter(|class| {
             class.protocol.capabilities().needs_regions()
@@ -237,7 +242,7 @@ impl Monitor {
             .split_state()
             .set_short_of_regions(short.flat_map(|class| class.placed_ids().map(GroupId)).collect());
         routes.front_ends.split_state().set_side(apart, view.has_quorum);
-        // A member that is down has its own log lines.
+        // Members that are merely down do not count as a split, because they are logged elsewhere.
         let is_split = !view.has_quorum || 1 < view.sides.len() || !view.cut_links.is_empty();
         let lines: Vec<String> =
             view.cut_off().into_iter().chain(view.lines()).filter(|_| is_split).collect();

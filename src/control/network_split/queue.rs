@@ -1,5 +1,6 @@
-//! [`Queue`] holds a node's queued writes and their results. Every change is durable before it becomes
-//! visible. Each write is identified by a sequence number. The file has these records:
+//! [`Queue`] holds a node's *queued writes*, which it has accepted to run once their group is reachable, and
+//! their results. Every change is durable before it becomes visible. Each write is identified by a sequence
+//! number. The file has these records:
 //!
 //! ```text
 //! next     0 · sequence u64
@@ -46,6 +47,7 @@ pub(crate) struct Queue {
     journal: Journal,
     /// The limit of `pending_bytes`. `result_bytes` may reach twice as much, so the results of a full queue of small writes fit.
     pub bytes_max: usize,
+    /// The sequence number of the next write.
     next: u64,
     pending: SortedMap<u64, Write>,
     /// The sequences of `pending` by group. Invariant: each list rises, and none is empty.
@@ -129,8 +131,8 @@ impl Queue {
         Ok(queue)
     }
 
-    /// Skips the sequence numbers that may have been issued if this file is an old copy. Groups would treat
-    /// their reuse as duplicates.
+    /// Skips the sequence numbers that may have been issued if this file is an old copy, by continuing from a
+    /// number that is derived from the clock. Groups would treat their reuse as duplicates.
     pub fn skip_to(&mut self, clock_ms: u64) {
         if 1 < self.next {
             self.next = self.next.max(clock_ms << 10);

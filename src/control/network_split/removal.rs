@@ -77,7 +77,8 @@ pub(super) fn follow(directory: &Directory, membership: &Membership, events: &Ev
     }
 }
 
-/// Asks the members that this node knows. If all were replaced, the operator can name current ones in its configuration.
+/// Asks the members that this node knows, and returns the membership that has removed it, if any. If none of
+/// them answers, it asks the members in its configuration, where the operator can name current ones.
 async fn inquire(directory: &Directory, linked: NodeSet, wait: Duration) -> Option<Membership> {
     let (config, current) = (directory.config(), directory.membership().latest());
     let known = poll(directory, &current.membership, linked, wait).await?;
@@ -113,7 +114,8 @@ async fn poll(
             sender.send(answer.filter(|answer| answer["cluster"] == cluster && answer["node"] != own)).await;
         });
     }
-    // A start does not wait for every silent member. Later rounds do, because those that answer may be out of date too.
+    // At startup, stop waiting once this node is probably still a member. Later checks wait for every answer,
+    // because the first may be out of date.
     while 0 < pending && !(wait == WAIT_AT_START && tally.is_likely_member()) {
         pending -= 1;
         answers.recv().await?.iter().for_each(|answer| tally.add(answer));
@@ -126,22 +128,24 @@ struct Tally {
     me: MemberId,
     others: usize,
     is_byzantine: bool,
+    /// The memberships in the answers that say that this node was removed.
     removals: Vec<Membership>,
+    /// The number of answers that do not say so.
     denials: usize,
     /// The positions that the answers have named. Two addresses may lead to one node.
-    heard: Vec<u64>,
+    answered: Vec<u64>,
 }
 
 impl Tally {
     fn new(me: MemberId, others: usize, is_byzantine: bool) -> Tally {
-        Tally { me, others, is_byzantine, removals: Vec::new(), denials: 0, heard: Vec::new() }
+        Tally { me, others, is_byzantine, removals: Vec::new(), denials: 0, answered: Vec::new() }
     }
 
     fn add(&mut self, answer: &Value) {
-        if answer["node"].as_u64().is_some_and(|node| self.heard.contains(&node)) {
+        if answer["node"].as_u64().is_some_and(|node| self.answered.contains(&node)) {
             return;
         }
-        self.heard.extend(answer["node"].as_u64());
+        self.answered.extend(answer["node"].as_u64());
         // The first Byzantine-tolerant class may be newer than this node's catalog.
         self.is_byzantine |= answer["needs_signature"] == true;
         let notice =

@@ -210,6 +210,8 @@ impl Submitter {
         (reachable, self.waiting.keys().next_back().copied())
     }
 
+    /// Stores new writes. Each client then waits for its result if its group may be reachable, and otherwise
+    /// gets a receipt at once.
     fn store(&mut self, writes: Vec<Write>, clients: Vec<(GroupId, bool, Responder)>) {
         let stored = self.queue.push(writes);
         self.note_disk(stored.as_ref().err());
@@ -247,6 +249,7 @@ impl Submitter {
         format!("{}{sequence}", self.receipt_prefix())
     }
 
+    /// Replies to a client that asks for the result of a receipt.
     fn report(&self, receipt: &str, user: &[u8], responder: Responder) {
         let sequence =
             receipt.strip_prefix(&self.receipt_prefix()).and_then(|sequence| sequence.parse().ok());
@@ -277,7 +280,8 @@ impl Submitter {
         let class = |group| {
             Some(delivery::class_of(&routes.router, self.queue.writes_of(group).next()?.1).first_group)
         };
-        // A removed node does not know which groups are gone.
+        // A removed node does not know which groups a resize has replaced, so it assumes that all earlier
+        // ones were.
         let is_before = |other: &GroupId| {
             (directory.removal().is_some() || delivery::is_gone(directory, *other))
                 && class(*other) == class(origin)
@@ -310,6 +314,8 @@ impl Submitter {
         stored.is_ok()
     }
 
+    /// Erases the data of finished writes from the file, as part of a compaction of the node, and reports the
+    /// outcome.
     fn erase(&mut self) {
         let (compaction, data) =
             (self.access.directory.compaction(), &self.access.directory.config().node.dir);

@@ -74,14 +74,18 @@ pub struct Extracted {
 struct Spool {
     file: File,
     end: u64,
+    /// The indexes of the log objects that are downloaded.
     objects: SortedSet<usize>,
     /// The offset of each block, by its object and its group.
     offsets: SortedMap<(usize, u32), u64>,
 }
 
+/// The state of an extraction.
 struct Replay<'a> {
     wanted: &'a Extraction<'a>,
+    /// The time to restore, in milliseconds since the Unix epoch.
     until: u64,
+    /// The time and the name of each log object, oldest first.
     log: Vec<(u64, String)>,
     /// The indexes in `log` of the objects whose rows are in the timeline. `span` is how far from `until` the
     /// next round of headers reaches.
@@ -94,6 +98,7 @@ struct Replay<'a> {
     cuts: SortedMap<GroupId, u64>,
     /// For each group whose route has a switch of protocol, the fault model at its checkpoint.
     first_models: SortedMap<GroupId, FaultModel>,
+    /// How many states have been loaded. Each gets its own directory for long values.
     loads: std::cell::Cell<u32>,
     /// Why objects were left out.
     unusable: Vec<String>,
@@ -146,7 +151,8 @@ pub fn extract_from(
         all.all.get(&id).cloned().ok_or_else(|| damaged(NODES, format!("group {id} is unknown")))
     };
     let groups = manifest.groups().map(|(id, _)| group(id)).collect::<Result<Vec<_>, _>>()?;
-    // Other commands will fetch the groups, but a time that the backup does not cover should be reported now.
+    // If no group is wanted now, later calls will fetch them. Still report now a time that the backup does
+    // not cover.
     if chosen.is_empty() {
         groups.iter().try_for_each(|group| replay.find_route(group).map(drop))?;
     }
@@ -273,7 +279,8 @@ impl<'a> Replay<'a> {
         Ok((Directory::new(&config, sizes, &members::first(&config)), all.into_values().collect()))
     }
 
-    /// Reads more headers. Returns false if there are none.
+    /// Reads the headers of more log objects around `until`, doubling the time span. Returns false if all
+    /// were read already.
     fn widen(&mut self) -> Result<bool, Failure> {
         let before = self.known.clone();
         let position = |time: u64| self.log.partition_point(|(other, _)| *other < time);
@@ -344,6 +351,8 @@ impl<'a> Replay<'a> {
         failure(Kind::CheckFailed, format!("{what}{causes}; {choices}{cure}"))
     }
 
+    /// The error for a group that the backup does not cover at `until`. It suggests the nearest times that
+    /// are covered.
     fn uncovered(&self, group: &Group) -> Failure {
         let spans = self.timeline.spans();
         let before = spans
@@ -361,6 +370,8 @@ impl<'a> Replay<'a> {
         self.refusal(&what, &losses, &choices)
     }
 
+    /// Finds a group's route to `until`, reading more headers as needed. Fails if the route ends earlier,
+    /// unless gaps are accepted or the class is eventually consistent.
     fn find_route(&mut self, group: &Group) -> Result<Route, Failure> {
         let (id, name) = (group.id.0, &group.class.name);
         let found = if group.class.protocol.capabilities().is_eventual() {

@@ -1,4 +1,4 @@
-//! [`NewCluster`]: gives the nodes of a cluster that has never run a snapshot of each group, and a log that begins there.
+//! [`NewCluster`]: writes restored data into the directories of a cluster that has never run. Each member gets a snapshot of each of its groups, and a log that begins at that snapshot.
 
 use crate::backup::restore::{Seed, Seeder};
 use quorate_core::base::{GroupId, Ticket};
@@ -22,9 +22,9 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 pub struct NewCluster {
     nodes: Vec<Resolved>,
     seeder: Seeder,
-    /// One for each group that has data.
+    /// The snapshot id, members and first log records of each group that has data.
     seeds: Vec<Seed>,
-    /// Holds the segments of the group that is being imported.
+    /// Holds the *segments* (files of long values) of the group that is being imported.
     staging: PathBuf,
     /// The highest number of the segments that were installed.
     last_segment: Arc<AtomicU32>,
@@ -90,7 +90,7 @@ impl NewCluster {
         let members = self.nodes.iter().filter(|node| seed.members.contains(node.node.id));
         for (node, left) in members.clone().zip((0..members.count()).rev()) {
             let directory = value_files::directory(&node.node.dir, seed.shard);
-            let place = |(from, to): (PathBuf, PathBuf)| {
+            let move_or_copy = |(from, to): (PathBuf, PathBuf)| {
                 if left == 0 && fs::rename(&from, &to).is_ok() {
                     return Ok(());
                 }
@@ -101,7 +101,7 @@ impl NewCluster {
                 from.into_iter().zip(to)
             };
             durable::create_directory(&directory)
-                .and_then(|()| segments.iter().flat_map(pairs).try_for_each(place))
+                .and_then(|()| segments.iter().flat_map(pairs).try_for_each(move_or_copy))
                 .and_then(|()| durable::sync_directory(&directory))
                 .map_err(unwritable(&directory))?;
         }

@@ -1,5 +1,5 @@
-//! Applies the writes that surviving nodes had queued to a recovered state. Their clients hold receipts, and
-//! the old group will never execute them.
+//! Applies to a recovered state the writes that surviving nodes had queued while their group was unreachable.
+//! Their clients were promised that they would run, and the old group will never execute them.
 
 use super::survivor::{Recovered, Survivor, combine};
 use crate::network_split::{Queue, open_queue};

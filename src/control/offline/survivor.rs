@@ -1,5 +1,7 @@
-//! [`Survivor`]: reads the groups of a stopped node from its snapshots and its log, without changing a file. `combine` makes the best
-//! state of a group from several survivors.
+//! [`Survivor`]: reads the groups of a stopped node from its snapshots and its log, without changing a file. It serves the recovery of a cluster that has lost its quorum. `combine` makes the best state of a group from several survivors.
+//!
+//! An *era* is the span of a group's log that runs under one protocol. An *eventual* group is eventually
+//! consistent.
 
 use super::keyspace;
 use crate::backup::merge::merged;
@@ -33,8 +35,10 @@ use std::sync::Arc;
 /// A stopped node's data directory. It is locked, so the node cannot start meanwhile.
 pub struct Survivor {
     pub(super) directory: Directory,
+    /// The log of each group and era. The key is the group's id, tagged with the era.
     logs: SortedMap<GroupId, LogTail>,
     snapshots: BTreeMap<GroupId, Vec<Found>>,
+    /// The log entries that the operator has chosen to skip.
     skips: Skips,
     /// The log id and the slot of each record whose body is damaged, by the body's digest.
     lacking: SortedMap<Digest, (GroupId, Slot)>,
@@ -88,6 +92,8 @@ impl Survivor {
         Ok(survivor)
     }
 
+    /// Reads every record that is left in the logs of all shards. `emit` also gets the digest of a record's
+    /// body if that body is damaged.
     fn salvage(directory: &Directory, emit: &mut dyn FnMut(Stored, Option<Digest>)) -> Result<(), RunError> {
         let config = directory.config();
         let identity = Identity { cluster: config.cluster.id.0, node: config.node.id };
@@ -170,7 +176,7 @@ impl Survivor {
     /// The group, if this node holds its data.
     fn group(&self, id: GroupId) -> Option<Arc<Group>> {
         let group = self.directory.latest().all.get(&id).filter(|group| group.is_member)?.clone();
-        // A new witness has no marker in its log yet.
+        // Check the membership too, because the log of a new witness does not yet say that it is one.
         let witnesses = if id == GROUP_ONE {
             self.directory.membership().latest().membership.witnesses
         } else {
@@ -188,6 +194,8 @@ impl Survivor {
         self.logs.get(&tagged(id, era)).filter(|_| era == class.era.number).map(|log| (class.protocol, log))
     }
 
+    /// Loads the group's newest usable snapshot, and finds the log entries that follow it. Fails if the node
+    /// has found its state to be wrong.
     fn load(&self, id: GroupId) -> Result<Option<Replica>, RunError> {
         let Some(group) = self.group(id) else { return Ok(None) };
         let fence = fences::Mark::Fence.path_of(&load::snapshots(&self.directory.config().node.dir), id);
@@ -296,7 +304,8 @@ pub(super) fn combine_keeping(
     let Some((_, newest)) = known.max_by_key(|(version, _)| *version) else { return Ok(None) };
     let is_eventual = newest.class.protocol.capabilities().is_eventual();
     let loaded = survivors.iter().filter_map(|survivor| {
-        // A later member may have given other writes the same version numbers as a former one.
+        // Skip the replica of a former member of an eventual group. A later member may have given other
+        // writes the same version numbers.
         let member = survivor.group(id)?.replica;
         if is_eventual && newest.placement.hosts.iter().all(|host| Some(host.member) != member) {
             warnings.push(format!(
@@ -337,6 +346,8 @@ pub(super) fn combine_keeping(
     Ok(Some((Recovered { warnings, ..recovered }, nodes)))
 }
 
+/// Applies to `replica`, which `holder` has, the most complete log that any survivor has after its snapshot.
+/// Returns the result, and the ids of the nodes that it comes from.
 fn replay_best_log(
     survivors: &[Survivor],
     holder: &Survivor,

@@ -1,5 +1,7 @@
 //! Finishes or undoes the cross-partition transactions that are open in the recovered states of surviving
-//! nodes.
+//! nodes. Such a transaction first gives each group its *part* and locks the keys there. Its *program*, the
+//! client's command, then runs as a series of *steps* in the groups. To *settle* a transaction is to finish
+//! or undo it.
 //!
 //! A transaction that has begun to run in any group is finished by the same code as after a restart. The
 //! resulting steps are recorded, and applied again whenever a group is recovered. So only the groups of open
@@ -135,6 +137,7 @@ impl OpenTransactions {
         &self.ids
     }
 
+    /// Applies the recorded steps of this group to its recovered state.
     pub(crate) fn finish(&self, recovered: &mut Recovered) {
         for step in self.steps.get(&recovered.store.group()).into_iter().flatten() {
             match step {

@@ -56,7 +56,8 @@ impl Address {
         let Some(endpoint) = endpoint else {
             let host =
                 format!("s3.{region}.amazonaws.com{}", if region.starts_with("cn-") { ".cn" } else { "" });
-            // The certificate of AWS covers only one label.
+            // A bucket with a dot goes into the path, because the wildcard certificate of AWS covers only one
+            // label of the host name.
             return Ok(match bucket.contains('.') {
                 true => format!("https://{host}/{bucket}"),
                 false => format!("https://{bucket}.{host}"),

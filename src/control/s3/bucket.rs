@@ -36,9 +36,9 @@ pub(crate) struct Bucket {
     address: Address,
     credentials_file: Option<PathBuf>,
     variables: Variables,
-    /// Rebuilt after a failure that only a change of the configuration can cure.
+    /// Built on first use, and rebuilt after a failure that only a change of the configuration can fix.
     store: Mutex<Option<Arc<Store>>>,
-    /// Set if the bucket uses long retries.
+    /// Set if the bucket uses long retries, as a restore does.
     report: Option<Report>,
     /// Until the store has answered once, a mistyped address is likelier than an outage, and long retries
     /// would only delay the error.
@@ -190,7 +190,7 @@ impl Bucket {
 
     /// Sends a request, retries after transient failures, and returns the body of the answer.
     fn call(&self, call: &Call<'_>) -> io::Result<Vec<u8>> {
-        let (begun, mut pause) = (Instant::now(), PAUSES[0]);
+        let (started, mut pause) = (Instant::now(), PAUSES[0]);
         loop {
             let Error { cause, text } = match self.attempt(call) {
                 Ok(body) => return Ok(body),
@@ -200,7 +200,7 @@ impl Bucket {
             let timeout = if report.is_some() { LONG_REPEAT_FOR } else { REPEAT_FOR };
             match cause {
                 Cause::Missing => return Err(io::Error::new(io::ErrorKind::NotFound, text)),
-                Cause::Transient if begun.elapsed() + pause < timeout => {}
+                Cause::Transient if started.elapsed() + pause < timeout => {}
                 Cause::Transient | Cause::Refused => return Err(io::Error::other(text)),
                 Cause::Permanent => {
                     *lock(&self.store) = None;
@@ -255,19 +255,19 @@ impl Store {
         let (status, body) = (answer.status(), &answer.body()[..]);
         let Refusal { code, message, details } = quick_xml::de::from_reader(body).unwrap_or_default();
         let cause = match (status.as_u16(), &code[..]) {
-            // Any other text is about the bucket, or comes from a proxy.
+            // A 404 with any other body is about the bucket, or comes from a proxy.
             (404, code) if code == "NoSuchKey" || body.is_empty() => Cause::Missing,
             (408 | 429 | 500 | 502.., _)
             | (_, "RequestTimeout" | "BadDigest" | "OperationAborted" | "SlowDown") => Cause::Transient,
             (400 | 401 | 403, _) => Cause::Refused,
             _ => Cause::Permanent,
         };
-        let said = match (code.is_empty(), message.is_empty()) {
+        let explanation = match (code.is_empty(), message.is_empty()) {
             (true, _) => String::from_utf8_lossy(body).into_owned(),
             (false, true) => code,
             (false, false) => format!("{code}: {message} {details}"),
         };
-        let mut text = printable(&format!("the store answered {} {said}", status.as_u16()));
+        let mut text = printable(&format!("the store answered {} {explanation}", status.as_u16()));
         let region = answer.headers().get("x-amz-bucket-region").and_then(|it| it.to_str().ok());
         if let Some(region) = region.filter(|it| *it != self.region && cause != Cause::Transient) {
             text += &format!(

@@ -74,7 +74,7 @@ impl Connection {
         };
         let host =
             request.uri().authority().map_or("", |it| it.as_str().rsplit('@').next().unwrap_or_default());
-        let way = match &proxy {
+        let peer = match &proxy {
             Some(proxy) => format!("{host} through the proxy {}:{}", proxy.host(), proxy.port()),
             None => host.to_owned(),
         };
@@ -93,11 +93,11 @@ impl Connection {
             let (head, body) = answer.into_parts();
             Ok(Response::from_parts(head, body.into_with_config().limit(OBJECT_BYTES_MAX).read_to_vec()?))
         });
-        whole.map_err(|error| unanswered(&way, error))
+        whole.map_err(|error| unanswered(&peer, error))
     }
 }
 
-fn unanswered(way: &str, error: ureq::Error) -> Error {
+fn unanswered(peer: &str, error: ureq::Error) -> Error {
     let tls = match &error {
         ureq::Error::Io(error) => error.get_ref().and_then(|it| it.downcast_ref::<rustls::Error>()),
         ureq::Error::Rustls(error) => Some(error),
@@ -105,9 +105,9 @@ fn unanswered(way: &str, error: ureq::Error) -> Error {
     };
     match (tls, &error) {
         (Some(why @ rustls::Error::InvalidCertificate(_)), _) => Error::permanent(format!(
-            "cannot trust {way}: {why}; check the host's name, and name the file of its CA in AWS_CA_BUNDLE"
+            "cannot trust {peer}: {why}; check the host's name, and name the file of its CA in AWS_CA_BUNDLE"
         )),
-        (_, ureq::Error::BodyExceedsLimit(_)) => Error::permanent(format!("{way}: {error}")),
-        _ => Error { cause: Cause::Transient, text: printable(&format!("cannot reach {way}: {error}")) },
+        (_, ureq::Error::BodyExceedsLimit(_)) => Error::permanent(format!("{peer}: {error}")),
+        _ => Error { cause: Cause::Transient, text: printable(&format!("cannot reach {peer}: {error}")) },
     }
 }

@@ -41,6 +41,7 @@ pub(super) struct Credentials {
 /// Reads files with the decoder of all other key files.
 #[derive(Debug)]
 struct Files {
+    /// The path that `--credentials-file` gave.
     named: Option<PathBuf>,
     profile: String,
 }

@@ -1,9 +1,10 @@
 //! Upper bounds on the size of stored values, indexed by key hash. The store maintains them. The front end
 //! reads them before it submits a command, to reserve memory for the command's result.
 //!
-//! One large value must not make every reply look large, so keys are divided into cells with one bound each.
-//! A bound is a size class. There are four classes per power of two, so a bound is at most 25% too high. All
-//! small values share one class, which needs no bookkeeping.
+//! One large value must not make every reply look large, so keys are divided by their hash into *cells* with
+//! one bound each. A bound is a *size class*, which is a rounded-up size and is unrelated to the classes of
+//! the catalog. There are four size classes per power of two, so a bound is at most 25% too high. All small
+//! values share one size class, which needs no bookkeeping.
 
 use siphasher::sip::SipHasher13;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -41,7 +42,7 @@ impl Class {
     }
 }
 
-/// The two size classes of a record.
+/// The two size classes of a record, which is a key with its value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Classes {
     /// The class of the record's longest string: its key, its value, or a field's name or value.
@@ -66,7 +67,8 @@ struct Cells {
     hasher: SipHasher13,
     /// The number of bits by which a key's hash is shifted right to give its cell.
     shift: u32,
-    /// Allocated when the first cell gets a class that is not small.
+    /// Each cell holds its `string` class in the high byte and its `record` class in the low byte. The array
+    /// is allocated when the first cell gets a class that is not small.
     cells: OnceLock<Box<[AtomicU16]>>,
 }
 

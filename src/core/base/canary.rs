@@ -4,6 +4,10 @@
 //! cargo feature `canaries`, [`on`] is the constant `false` and the wrong code is compiled out. A switch
 //! applies to one thread only. The simulator runs a whole cluster on one thread, so tests on other threads
 //! are not affected. `quorate start --canary` switches one on in all threads of a node.
+//!
+//! Each entry of the list has a description of the bug, its name on the command line, and its source. Ids
+//! such as R2, M1, B14 and H3, also at the start of a description, are those of the hazards in
+//! `docs/internals/hazards.md`. "TOCS 2002" is Castro and Liskov's PBFT paper.
 
 /// Generates the `Canary` enum with its names and descriptions from one list.
 macro_rules! canaries {

@@ -3,7 +3,8 @@
 //! Batches are deduplicated by incarnation and sequence number, so two starts must never share an incarnation, even if both begin from
 //! the same copy of the directory. An incarnation is therefore the clock in seconds, followed by random bits.
 
-/// The clock takes 31 more bits, so the number stays exact in JSON readers that use 64-bit floats.
+/// The random low bits of an incarnation. The clock takes 31 more bits, so the number stays exact in JSON
+/// readers that use 64-bit floats.
 const RANDOM_BITS: u32 = 20;
 /// The number of entries in a [`History`].
 pub(crate) const HISTORY_MAX: usize = 32;
@@ -23,7 +24,8 @@ pub struct Starts {
     pub first: u64,
     /// The incarnation of the last start. It is 0 in an unused history entry.
     pub last: u64,
-    /// The last batch that these starts wrote to the log, as found by a later start.
+    /// The number of the last log batch (one durable write to the log) of these starts, as found by a later
+    /// start.
     pub end: Option<u64>,
 }
 
@@ -55,7 +57,7 @@ impl History {
     }
 
     /// Records where the log ended after each earlier start. Call it once the current start has read the log.
-    /// `end_of` returns the last batch that an incarnation wrote.
+    /// `end_of` returns the number of the last log batch that an incarnation wrote.
     pub fn recovered(&mut self, end_of: impl Fn(u64) -> u64) {
         for earlier in self.0[1..].iter_mut().filter(|starts| starts.last != 0) {
             earlier.end.get_or_insert(end_of(earlier.last));

@@ -43,7 +43,8 @@ pub struct Levels {
     pub in_force: super::SharedCounter,
     /// The level for which the node wants to vote. The replica publishes it.
     pub wanted: super::SharedCounter,
-    /// The level that the superblock records. From then on, no older release opens the directory. A vote
-    /// cannot be withdrawn, so the node votes for a level only after this counter has reached it.
+    /// The level that the superblock (the data directory's metadata file) records. An older release refuses
+    /// to open a directory with a level that it does not support. A vote cannot be withdrawn, so the node
+    /// votes for a level only after this counter has reached it.
     pub stored: super::SharedCounter,
 }

@@ -1,4 +1,4 @@
-//! [`Mailbox`]: values that flow upstream between two agents. It never blocks, so it cannot close a cycle of full rings.
+//! [`Mailbox`]: an unbounded queue by which an agent (a stage of a node's pipeline) passes values back to an earlier stage. A bounded ring in that direction could deadlock, with both rings full. A mailbox never blocks.
 
 use super::lock;
 use std::sync::{Arc, Mutex};

@@ -1,5 +1,5 @@
-//! Basic types: ids, time, randomness, rings and bodies. This is the only module that every other module may
-//! depend on.
+//! Basic types: ids, time, randomness, ring buffers and shared payloads. This is the only module that every
+//! other module may depend on.
 //!
 //! It never calls the kernel: time is passed in, randomness is seeded, and bytes are in memory.
 
@@ -59,7 +59,7 @@ impl<T> Locked<T> {
     }
 }
 
-/// The id of a cluster member, from 1 to `limits::NODES_MAX`, or above that of a native client. It names a
+/// The id of a cluster member (1 to `limits::NODES_MAX`) or of a native client (any higher value). It names a
 /// configured identity, never an address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]
 pub struct NodeId(pub u8);
@@ -181,7 +181,8 @@ impl Ticket {
 pub struct Origin {
     /// The node whose clients sent the commands, or the native client that did.
     pub node: NodeId,
-    /// The id of the node's front end (one per shard).
+    /// The id of the node's front end (one per shard), or of the native client's request stream. Values from
+    /// 248 up are reserved for internal entries, such as votes for a feature level.
     pub lane: u8,
     /// The node's incarnation (see `incarnation`), or the time at which the client started. A higher value
     /// supersedes a lower one.

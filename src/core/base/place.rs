@@ -1,5 +1,4 @@
-//! [`Place`]: the agent, group and slot that a thread is working on. A failed assertion reports them before
-//! the process exits.
+//! [`Place`]: the agent (a stage of a node's pipeline), group and slot that a thread is working on. A failed assertion reports them before the process exits.
 
 use super::{GroupId, Slot};
 use std::cell::Cell;
@@ -33,7 +32,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// Records the agent whose turn begins. The event loop calls it.
+/// Records the agent that is about to run. The event loop calls it.
 pub fn enter_agent(agent: &'static str) {
     HERE.with(|here| here.set(Place { agent, ..here.get() }));
 }

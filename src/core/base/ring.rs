@@ -1,12 +1,12 @@
-//! A single-producer, single-consumer ring, by which one agent passes values to another on the same core or a
-//! different one.
+//! A single-producer, single-consumer ring, by which one agent (a stage of a node's pipeline) passes values
+//! to another on the same core or a different one.
 //!
 //! It is bounded and wait-free, and does not allocate after construction. Each side caches the other's index
 //! and reloads it only when the ring appears full or empty, so a burst costs one shared read (7 ns per value,
 //! against 28 ns for an `ArrayQueue`). Code off the hot path uses crossbeam's queues and channels.
 //!
-//! An empty ring starts over at its first slot. A large ring that holds few values thus stays in the cache, and most of its pages are
-//! never touched.
+//! An empty ring starts over at its first slot. A large ring that holds few values thus stays in the cache,
+//! and most of its pages are never touched.
 
 use crossbeam::utils::CachePadded;
 use std::cell::UnsafeCell;
@@ -53,6 +53,7 @@ impl<T> Drop for Shared<T> {
 pub struct Producer<T> {
     shared: Arc<Shared<T>>,
     tail: usize,
+    /// The consumer's index when it was last loaded.
     head_seen: usize,
 }
 
@@ -60,6 +61,7 @@ pub struct Producer<T> {
 pub struct Consumer<T> {
     shared: Arc<Shared<T>>,
     head: usize,
+    /// The producer's index when it was last loaded.
     tail_seen: usize,
 }
 
@@ -174,6 +176,7 @@ impl Arrivals {
 pub struct Load {
     /// The sizes of the values that were in the ring at the last call of `bytes`, and of those added since.
     sizes: VecDeque<usize>,
+    /// The sum of `sizes`.
     bytes: usize,
 }
 

@@ -1,5 +1,4 @@
-//! [`SharedCounter`]: a shared counter that one agent publishes and others read. It is the only data that flows
-//! against the direction of the rings. The latest value wins, and access never blocks.
+//! [`SharedCounter`]: a counter that one agent (a stage of a node's pipeline) publishes and others read. It carries feedback to earlier stages, against the direction of the ring buffers. The latest value wins, and access never blocks.
 
 use crossbeam::utils::CachePadded;
 use std::sync::Arc;

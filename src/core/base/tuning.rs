@@ -1,4 +1,4 @@
-//! [`Tuning`]: the measurements that the data plane takes of one group, and the settings that the adaptation thread chooses from them.
+//! [`Tuning`]: the measurements that the data plane takes of one group, and the settings that the adaptation thread chooses from them. That thread adjusts timeouts, batching and read routing while the node runs.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
@@ -7,7 +7,9 @@ use std::time::Duration;
 /// Shared by a node's front ends, the group's replica agent and the adaptation thread, which resets the counts as it reads them.
 #[derive(Debug, Default)]
 pub struct Tuning {
-    /// Whether a non-member keeps the mode of bounded and local reads. It never changes, because reads of two modes can overtake each other.
+    /// Whether a node that is not a member of the group sends bounded and local reads to a replica in that
+    /// mode, instead of making them linearizable. It never changes, because reads of two modes can overtake
+    /// each other.
     pub routes_reads: bool,
     /// Commands that were sent and need the leader.
     pub commands: AtomicU64,
@@ -21,13 +23,14 @@ pub struct Tuning {
     pub write_us: AtomicU64,
     /// A bit mask of the primaries whose views have failed.
     pub failed_primaries: AtomicU64,
-    /// A bit mask of the replicas that have left a routed read unanswered.
+    /// A bit mask of the replicas that did not answer a bounded or local read that this node sent to them.
     pub failed_replicas: AtomicU64,
     /// The index of the batching setting that the multi-armed bandit has chosen.
     pub batching: AtomicUsize,
-    /// The election or view-change timeout; 0 for the configured one.
+    /// The election or view-change timeout that adaptation has chosen; 0 to use the configured one.
     pub timeout_ms: AtomicU64,
-    /// The replica that gets a non-member's bounded and local reads; 0 for none.
+    /// The replica to which this node sends bounded and local reads while it is not a member of the group; 0
+    /// for none.
     pub read_replica: AtomicU8,
 }
 

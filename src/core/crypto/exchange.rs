@@ -1,7 +1,9 @@
-//! [`Exchange`]: the post-quantum half of a link's handshake, which runs beside [`Noise`].
+//! [`Exchange`]: the post-quantum half of the handshake between two nodes, which runs beside [`Noise`].
 //!
-//! The dialer sends an ephemeral ML-KEM-768 key (FIPS 203), and the acceptor a ciphertext for it. Each then signs the whole transcript with
-//! ML-DSA. The link's keys depend on the X25519 secrets and on the ML-KEM secret, so they stay secret while either does.
+//! The *dialer*, which opened the connection, sends an ephemeral ML-KEM-768 key (FIPS 203), and the
+//! *acceptor* answers with a ciphertext for it. Each of these two messages is a *share*. Each side then signs
+//! the whole transcript with ML-DSA. The link's keys depend on the X25519 secrets and on the ML-KEM secret,
+//! so they stay secret while either does.
 //!
 //! ```text
 //! share   digest of the sender's ML-DSA key 32 · encapsulation key 1184 (dialer) or ciphertext 1088 (acceptor)
@@ -20,6 +22,7 @@ pub const SHARE_BYTES_MAX: usize = 32 + 1184;
 /// One side's state. Both sides must record the same messages in the same order.
 pub struct Exchange {
     side: Side,
+    /// This node's private ML-DSA key.
     cosigner: Arc<Cosigner>,
     transcript: blake3::Hasher,
     entropy: KeySeed,
@@ -86,7 +89,8 @@ impl Exchange {
     pub fn has_share(&self) -> bool {
         self.agreed.is_some()
     }
-    /// The fingerprint that the peer claims, given the static key that Noise has authenticated.
+    /// Returns the fingerprint (the hash of both public keys) that the peer claims, given the static key that
+    /// Noise has authenticated.
     pub fn claimed(&self, remote: PublicKey) -> Option<PublicKey> {
         self.agreed
             .as_ref()
@@ -111,6 +115,7 @@ impl Exchange {
         })
     }
 
+    /// Returns the digest that `side` signs: the transcript, followed by that side's role.
     fn signed_by(&self, side: Side) -> [u8; 32] {
         *self.transcript.clone().update(&[side as u8]).finalize().as_bytes()
     }

@@ -1,17 +1,20 @@
 //! ML-DSA-65 (FIPS 204) beside Ed25519, for clusters with the post-quantum option.
 //!
-//! Public keys stay 32 bytes. Such a cluster lists a *fingerprint* in place of each link key and of the operator's key: a hash of the
-//! classical key and the ML-DSA key. A [`Cosignature`] carries both public keys, and the verifier hashes them.
+//! A *cosignature* is the ML-DSA signature that accompanies an Ed25519 signature. Public keys stay 32 bytes:
+//! such a cluster lists a *fingerprint* in place of each link key (a node's static X25519 key) and of the
+//! operator's key. A fingerprint is a hash of the classical key and the ML-DSA key. A [`Cosignature`] carries
+//! both public keys, and the verifier hashes them.
 //!
-//! A fingerprint ends with a marker and is not an Ed25519 point, so no classical key is mistaken for one. The listed key therefore
-//! decides which signatures count. Nothing that a peer sends can lower that, and code that checks only Ed25519 rejects the operator.
+//! A fingerprint ends with two fixed marker bytes and is not an Ed25519 point, so no classical key is
+//! mistaken for one. The listed key therefore decides whether a cosignature is required. Nothing that a peer
+//! sends can waive that, and code that checks only Ed25519 rejects every signature of the operator.
 //!
 //! ```text
 //! cosignature   classical public key 32 · ML-DSA public key 1952 · ML-DSA signature 3309
 //! ```
 //!
-//! A link's keys derive from the Noise split, the ML-KEM secret and the transcript. Lists of signing keys hold the fingerprint under the id
-//! `128 + position`.
+//! A link's keys derive from the Noise handshake's secrets, the ML-KEM secret and the transcript. Lists of
+//! signing keys hold a member's fingerprint under the id `128 + position`.
 
 use super::sign::OPERATOR;
 use super::{HexError, Keyring, PublicKey, Signature, SigningKey, VerifyingKey, read_hex, write_hex};
@@ -32,7 +35,7 @@ const MARKER: [u8; 2] = [0x65, 0xd5];
 const CONTEXT: &[u8] = b"quorate v1";
 /// In a key file, what separates the classical key from the ML-DSA seed.
 const SEED_PREFIX: &str = "+ml-dsa-65:";
-/// See [`identity_slot`].
+/// A list of signing keys holds a member's fingerprint under the member's id plus this offset.
 const SLOT_OFFSET: u8 = 128;
 
 /// The ML-DSA half of a hybrid signature, with the signer's public keys. It is empty in a classical cluster.
@@ -165,7 +168,8 @@ impl Cosigner {
     }
 }
 
-/// The content of a key file: the classical key's text, and the seed of `cosigner`.
+/// Returns the content of a key file: the classical key's text, followed by the ML-DSA seed of `cosigner` if
+/// there is one.
 pub(super) fn join_secret(classical: Zeroizing<String>, cosigner: Option<&Cosigner>) -> Zeroizing<String> {
     let Some(cosigner) = cosigner else { return classical };
     // The capacity is exact, so that growing leaves no copy behind.

@@ -3,8 +3,8 @@
 use super::{HexError, read_hex, write_hex};
 use std::fmt;
 
-/// The id of a cluster. `quorate init` generates it once. It is the same on all members, and is part of every
-/// superblock and handshake.
+/// The id of a cluster. `quorate init` generates it once. It is the same on all members, and is stored in
+/// every data directory and sent in every handshake.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Hash)]
 pub struct ClusterId(pub [u8; 16]);
 

@@ -43,7 +43,8 @@ impl SecretKey {
     pub(super) fn cosigner(&self) -> Option<&Arc<Cosigner>> {
         self.2.as_ref()
     }
-    /// The key of a node whose signing key is external. The link key is derived from it, so no secret is on the disk.
+    /// Creates the key of a node whose signing key is held outside the process. The X25519 key is derived
+    /// from the signing key's seed, so no secret is on the disk.
     pub fn external(signing: SigningKey) -> SecretKey {
         let link = blake3::derive_key("quorate v1 link key of an external key", signing.seed());
         SecretKey(link, Some(Box::new(signing)), None)

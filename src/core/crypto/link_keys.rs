@@ -1,5 +1,9 @@
-//! The keys of one link. They authenticate each frame with a keyed BLAKE3 MAC, and encrypt it if the operator enables that: with
-//! AES-256-GCM if both sides have it in hardware, and with ChaCha20-Poly1305 otherwise.
+//! The keys of one link, which is a connection between two nodes. They authenticate each frame with a keyed
+//! BLAKE3 MAC, and encrypt it if the operator enables that: with AES-256-GCM if both sides have it in
+//! hardware, and with ChaCha20-Poly1305 otherwise.
+//!
+//! With *envelope encryption* (`wire::envelope`), a frame's long payloads are encrypted once under a *content
+//! key* and sent to several peers. Each link then encrypts only that key and the frame's headers.
 
 use super::aead::ExpandedKey;
 use aws_lc_rs::cipher::{AES_256, EncryptingKey, EncryptionContext, UnboundCipherKey};
@@ -15,10 +19,11 @@ pub struct DirectionKeys {
     cipher: Option<Cipher>,
     /// The secret from which the next keys are derived. It reveals neither the current keys nor earlier ones.
     chain: Zeroizing<[u8; 32]>,
+    /// Whether frames with long payloads use envelope encryption.
     uses_envelopes: bool,
 }
 
-/// The key of one ciphertext that several links may carry.
+/// The cipher and the one-time key of a ciphertext that may be sent over several links.
 pub(crate) struct ContentKey(&'static Algorithm, Zeroizing<[u8; 32]>);
 
 impl ContentKey {
@@ -31,7 +36,7 @@ impl ContentKey {
     }
 }
 
-/// The cipher of one direction.
+/// The cipher of one direction: its key schedule, and the raw key.
 struct Cipher(Box<ExpandedKey>, Zeroizing<[u8; 32]>);
 
 impl Cipher {
@@ -245,7 +250,7 @@ mod tests {
         assert!(hasher.matches(&mac(&a, b"frame")) && !hasher.matches(&mac(&b, b"frame")));
     }
 
-    /// Release 0.1.0 encrypts its frames with the cipher of the Noise library.
+    /// Checks that a frame's ciphertext equals that of the Noise library's cipher.
     #[test]
     fn frames_are_encrypted_as_by_the_noise_library() {
         use snow::resolvers::{CryptoResolver, DefaultResolver};

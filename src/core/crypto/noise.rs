@@ -12,10 +12,11 @@ use zeroize::Zeroizing;
 /// The Noise protocol name, which is hashed into the handshake.
 const PATTERN: &str = "Noise_XX_25519_ChaChaPoly_BLAKE2s";
 
-/// Bytes of the largest handshake message: two keys of 32, two authentication tags of 16, and up to 32 of
-/// payload.
+/// Bytes of the largest handshake message without its per-shard payload: two keys of 32, two authentication
+/// tags of 16, and up to 32 of payload.
 pub const NOISE_MAX: usize = 128;
-/// From feature level 4 on, a message also has an incarnation and a log position for each shard.
+/// Bytes of the largest handshake message. From feature level 4 on, its payload has 16 more bytes for each
+/// shard: an incarnation (the id of one run of a node) and a log position.
 pub(crate) const MESSAGE_BYTES_MAX: usize = NOISE_MAX + 16 * crate::limits::CORES_MAX;
 
 /// A node's role in the handshake, which decides who sends first.
@@ -40,6 +41,7 @@ pub struct NoiseError {
 pub struct Noise {
     state: snow::HandshakeState,
     side: Side,
+    /// The number of handshake messages that were sent or received so far.
     messages: u8,
 }
 

@@ -41,8 +41,9 @@ impl fmt::Debug for Signature {
 /// A node's private signing key. Wiped from memory when dropped; never printed by accident.
 #[derive(Clone)]
 pub struct SigningKey {
-    /// For an external key, only its seed is used: see [`SigningKey::seed`].
+    /// The key itself. For an external key, it only holds the seed: see [`SigningKey::seed`].
     memory: ed25519_dalek::SigningKey,
+    /// The device that holds the key and signs with it, if the key is outside the process.
     external: Option<Arc<dyn Signer>>,
     /// The ML-DSA key, in a post-quantum cluster.
     cosigner: Option<Arc<Cosigner>>,
@@ -168,7 +169,8 @@ impl fmt::Debug for VerifyingKey {
 /// A signer, the digest that it signed, and the signature.
 pub type Signed = (NodeId, [u8; 32], Signature);
 
-/// The signing keys of a group: this node's private key, and the public keys of the members.
+/// The signing keys of a group: this node's private key, and the public keys of the members. The other two
+/// fields are the members' post-quantum fingerprints, and the sets of delegates (see `with_delegates`).
 #[derive(Clone)]
 pub struct Keyring(Keys, Fingerprints, Vec<NodeSet>);
 
@@ -184,7 +186,7 @@ enum Keys {
         /// The MAC keys that this node shares with each member.
         pairs: Pairs,
     },
-    /// Stand-in keys, created by [`Keyring::modelled`].
+    /// Insecure stand-in keys for the simulator, created by [`Keyring::modelled`].
     Modelled { me: NodeId, own: VerifyingKey, members: SortedMap<NodeId, VerifyingKey> },
 }
 
@@ -339,7 +341,9 @@ impl Keyring {
     pub fn verify(&self, node: NodeId, message: &[u8], signature: &Signature) -> bool {
         self.is_signed_for(node, |signer| self.verify_own(signer, message, signature))
     }
-    /// Lets every node of each set sign for the set's lowest node, as the nodes of a region do for that region.
+    /// Lets every node of each set sign on behalf of the set's lowest node, as its *delegate*. The
+    /// hierarchical protocol uses this: a region's id is that of its lowest node, and any of its nodes may
+    /// sign for it.
     #[must_use]
     pub fn with_delegates(self, sets: &[NodeSet]) -> Keyring {
         Keyring(self.0, self.1, sets.to_vec())
@@ -392,6 +396,7 @@ impl fmt::Debug for Keyring {
     }
 }
 
+/// Derives the MAC keys that `own` shares with each of `others`.
 fn pairs(own: &SigningKey, others: &SortedMap<NodeId, VerificationKey>) -> Pairs {
     let pair = |(node, key): (&NodeId, &VerificationKey)| {
         Some((*node, Pair::of(own, &VerifyingKey((*key).into()))?))
@@ -429,6 +434,7 @@ pub fn modelled_key(node: NodeId, generation: u8) -> VerifyingKey {
     VerifyingKey(std::array::from_fn(|at| if at == 0 { node.0 } else { generation }))
 }
 
+/// Returns the stand-in signature of `message`: a hash of the public key and the message.
 fn modelled(key: &VerifyingKey, message: &[u8]) -> Signature {
     let mut hasher = blake3::Hasher::new_derive_key("quorate v1 modelled signature");
     hasher.update(&key.0);

@@ -1,8 +1,12 @@
 //! The [`Applier`]: applies a group's committed entries to its state machine, each batch at most once.
 //!
-//! A batch's *origin* is the front end and incarnation that submitted it. The *session table* records the
-//! last applied sequence number of each origin. An *era* is the period in which a group runs one protocol,
-//! and it ends at its *stop slot*.
+//! A batch's *origin* is the front end and incarnation (run of the process) that submitted it. The *session
+//! table* records the last applied sequence number of each origin. An *era* is the period in which a group
+//! runs one protocol, and it ends at its *stop slot*.
+//!
+//! Members also use the log to *vote*: for a feature level, a new era, a memory quota or a memory alarm. A
+//! vote is an empty batch whose `origin.lane` has a reserved value, and the session table stores it. A
+//! *marker* is a similar entry that requests a purge of deleted data or a snapshot.
 
 use super::era::{self, EraState};
 use super::level::Genesis;
@@ -26,6 +30,7 @@ pub struct Applier<M> {
     group: GroupId,
     machine: M,
     sessions: Sessions,
+    /// The feature level and the members that the group was created with.
     genesis: Genesis,
     /// Invariant: equals `genesis.level(&sessions)`.
     level: u64,
@@ -33,7 +38,8 @@ pub struct Applier<M> {
     era: EraState,
     /// Invariant: equals `Quota::of(&sessions)`.
     quota: Option<Quota>,
-    /// Invariant: equals `memory_alarm::full_until` of the sessions and the voters.
+    /// The log time until which writes are refused because members are out of memory. Invariant: equals
+    /// `memory_alarm::full_until` of the sessions and the voters.
     full_until: Option<Stamp>,
     applied: Slot,
     term: Term,
@@ -56,6 +62,7 @@ pub struct Position {
 pub struct Restoring<M: StateMachine> {
     id: SnapshotId,
     restore: M::Restore,
+    /// Whether the snapshot replaces a divergent state of the same slot.
     is_repair: bool,
 }
 
@@ -243,6 +250,7 @@ impl<M: StateMachine> Applier<M> {
         self.sessions.members().now().map_or(self.genesis.members, |(_, now)| now.voters())
     }
 
+    /// Recomputes `full_until` from the members' memory alarms.
     #[cold]
     fn count_alarms(&mut self) {
         self.full_until = memory_alarm::full_until(&self.sessions, self.voters());
@@ -255,6 +263,7 @@ impl<M: StateMachine> Applier<M> {
         self.quota = Quota::of(&self.sessions);
     }
 
+    /// Makes the last applied slot the era's stop slot, if a majority has now voted for the next era.
     #[cold]
     fn count_era_votes(&mut self) {
         let members = self.sessions.members().now().map_or(self.genesis.members, |(_, now)| now.nodes());
@@ -287,11 +296,14 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
+    /// Applies an operator's reconfiguration request. A request without an effect counts as stale.
     fn reconfigure(&mut self, entry: &Entry) -> Admission {
         let is_accepted = self.sessions.members_mut().reconfigure(entry.slot, entry.body.bytes());
         if is_accepted { Admission::Applied } else { Admission::Stale }
     }
 
+    /// Deduplicates a batch, and then executes it or, for a marker, its action. The replies to a native
+    /// client are cached.
     fn apply_batch(&mut self, entry: &Entry, replies: Option<&mut Replies>) -> Admission {
         let admission = self.sessions.admit(entry.origin, entry.sequence, entry.min_pending);
         if admission != Admission::Applied {

@@ -5,9 +5,9 @@
 //! that log change nothing. A majority includes a correct member, so Byzantine members cannot stop a log on
 //! their own.
 //!
-//! Like votes for a feature level, these votes are empty batches with a reserved value of `Origin::lane`, and
-//! are stored as rows of the session table. The era itself is a row too, under the operator's id, so
-//! snapshots and digests cover it.
+//! Like votes for a feature level, these votes are empty batches with a reserved value of `Origin::lane`.
+//! They are stored as rows of the *session table*, which holds the last applied sequence number of each
+//! submitter. The era itself is a row too, under the operator's id, so snapshots and digests cover it.
 
 use super::sessions::Sessions;
 use crate::base::{NodeId, NodeSet, Origin, Slot};
@@ -44,6 +44,8 @@ pub fn base_after(stop_slot: Slot, alignment: u64) -> Slot {
 }
 
 impl EraState {
+    /// Reads the era from the session table. Its row's `boot` is twice the era's number, plus 1 if the era
+    /// has stopped. The row's sequence number is the stop slot if there is one, and otherwise `base`.
     pub(super) fn of(sessions: &Sessions) -> EraState {
         let row = sessions.lanes().find(|(origin, _)| (origin.node, origin.lane) == (OPERATOR, LANE));
         let Some((origin, slot)) = row else { return EraState::default() };

@@ -1,8 +1,10 @@
 //! Decides when a group's replicated feature level rises. The feature level is the set of commands and
 //! formats that are enabled.
 //!
-//! Votes (`wire::level`) are stored as rows of the session table. Once the level has risen, it is stored
-//! there too, under the operator's id, so that it does not fall when a member joins that has not voted.
+//! Votes (`wire::level`) are stored as rows of the *session table*, which holds the last applied sequence
+//! number of each submitter. Once the level has risen, it is stored there too, under the operator's id, so
+//! that it does not fall when a member joins that has not voted. A vote may *excuse* members, which means
+//! that the voter agrees to raise the level without them.
 //!
 //! Each group has its own level, because the level must change at one slot of that group's log. Only group 1
 //! waits for all nodes. A node that sees the level of group 1 rise votes in its other groups. There the votes

@@ -1,10 +1,10 @@
 //! Memory alarms, which stop a group's state from growing while its members are out of memory. They take
 //! effect at the same slot on all replicas.
 //!
-//! A member raises or clears its alarm with a vote in the log. The group is full while a third of its voters,
-//! which includes a correct one, have raised their alarms. An alarm expires unless it is renewed, so a failed
-//! member cannot block writes for ever. Like the votes for a quota, these votes are stored as rows of the
-//! session table.
+//! A member raises or clears its alarm with a vote in the log. The group is *full* while a third of its
+//! voters, which includes a correct one, have raised their alarms. An alarm expires unless it is renewed, so
+//! a failed member cannot block writes for ever. A vote is an empty batch, and is stored as a row of the
+//! session table (`Sessions`), which holds the last applied sequence number of each submitter.
 //!
 //! A vote also says whether the member is short of disk space. That changes no reply; leaders check it before
 //! they accept a batch.
@@ -13,8 +13,8 @@ use super::sessions::Sessions;
 use crate::base::{Arrange, NodeId, NodeSet, Origin, Stamp};
 use crate::wire::Batch;
 
-/// The value of `Origin::lane` that marks an alarm vote. The incarnation field holds the log time of the
-/// vote, and the sequence number encodes what the member lacks.
+/// The value of `Origin::lane` that marks an alarm vote. `Origin::boot` holds the log time of the vote. The
+/// sequence number is 1, plus 1 if the member lacks memory, plus 2 if it lacks disk space.
 pub(crate) const LANE: u8 = 249;
 /// How long an alarm lasts, in milliseconds of log time.
 const LASTS_MS: u64 = 600_000;

@@ -1,7 +1,12 @@
-//! Replicated state machines: the [`StateMachine`] trait, and the [`Applier`] that drives one with a group's committed entries.
+//! Replicated state machines: the [`StateMachine`] trait, and the [`Applier`] that drives one with a group's
+//! committed entries.
 //!
-//! The applier holds what every group needs whatever its data is: deduplication, the reply cache, the membership, the feature level and
-//! the applied position. A machine only executes commands and saves and restores its data. Nothing here does I/O or reads a clock.
+//! The applier holds what every group needs whatever its data is: deduplication, the reply cache, the
+//! membership, the feature level and the applied position. A machine only executes commands and saves and
+//! restores its data. Nothing here does I/O or reads a clock.
+//!
+//! A batch's *origin* is the front end or client that submitted it. The *sessions* record the last applied
+//! batch of each origin, and are stored together with the reply cache and the membership.
 //!
 //! | to get | implement |
 //! |---|---|
@@ -94,11 +99,12 @@ pub trait StateMachine {
     /// Only some replicas see a query, so it must not change replicated state. Answer a write with an error reply.
     fn query(&mut self, batch: &[u8], level: u64, replies: &mut Replies);
 
-    /// Is called before `apply` if the memory quota has ever changed.
+    /// Sets the eviction policy. It is called before each `apply` if the memory quota has ever changed.
     #[doc(hidden)]
     fn set_eviction(&mut self, _policy: quota::Eviction) {}
 
-    /// Is called before `apply` if a member has ever been out of memory. While `is_full`, the state must not grow.
+    /// Says whether the members are out of memory. While `is_full`, the state must not grow. It is called
+    /// before each `apply` if a member has ever been out of memory.
     #[doc(hidden)]
     fn set_full(&mut self, _is_full: bool) {}
 
@@ -106,7 +112,8 @@ pub trait StateMachine {
     #[doc(hidden)]
     fn purge(&mut self) {}
 
-    /// The log's time at an entry with this timestamp, if it was `previous` before. It may go back only where no other replica shares the log.
+    /// Returns the log's time at an entry with this timestamp, given the time `previous` at the entry before.
+    /// The time may go back only where no other replica shares the log.
     #[doc(hidden)]
     #[inline]
     fn entry_time(&mut self, previous: Stamp, timestamp: Stamp, _level: u64) -> Stamp {
@@ -131,7 +138,7 @@ pub trait StateMachine {
         false
     }
 
-    /// Does a part of that work, of well under a millisecond.
+    /// Does a part of the work that `has_work` reports. One call should take well under a millisecond.
     fn work_step(&mut self) {}
 
     /// The logical size of the state, equal on all replicas. It schedules snapshots and is compared with the memory limit.

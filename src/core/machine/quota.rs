@@ -1,16 +1,17 @@
 //! Changes a group's memory quota at the same slot on all its replicas.
 //!
 //! A member votes for the quota that its catalog specifies. Once a third of the voters agree, which includes
-//! a correct one, that quota replaces the limit in the entries (`Entry::memory_mib_max`). As with the feature
-//! level, the votes and the result are stored as rows of the session table, so they are covered by snapshots
-//! and digests and survive a protocol switch.
+//! a correct one, that quota replaces the limit in the entries (`Entry::memory_mib_max`). A vote is an empty
+//! batch. The votes and the result are stored as rows of the session table (`Sessions`), which holds the last
+//! applied sequence number of each submitter. So they are covered by snapshots and digests, and survive a
+//! protocol switch.
 
 use super::sessions::Sessions;
 use crate::base::{NodeId, NodeSet, Origin};
 use crate::crypto::sign::OPERATOR;
 use crate::wire::Batch;
 
-/// The value of `Origin::lane` that marks a quota vote. The incarnation field holds the catalog version. The
+/// The value of `Origin::lane` that marks a quota vote. `Origin::boot` holds the catalog version. The
 /// sequence number holds the eviction policy, and the quota in MiB plus one.
 pub(crate) const LANE: u8 = 251;
 
@@ -65,10 +66,12 @@ impl Eviction {
         matches!(self, Eviction::AllLru | Eviction::AllLfu | Eviction::VolatileLru | Eviction::VolatileLfu)
     }
 
+    /// Returns `size` with this policy in its top byte.
     pub fn pack(self, size: u64) -> u64 {
         (self as u64) << Eviction::SHIFT | size
     }
 
+    /// The inverse of `pack`. Returns `None` for an unknown policy.
     pub fn unpack(packed: u64) -> Option<(Eviction, u64)> {
         Some((
             Eviction::ALL.get((packed >> Eviction::SHIFT) as usize)?.0,

@@ -42,6 +42,7 @@ pub struct CachedReply {
 /// The cached replies of one request stream.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct CachedSession {
+    /// The client's incarnation (the id of one run of its process) that these replies belong to.
     boot: u64,
     /// Invariant: sequence numbers ascend; at most `WINDOW` items with at most `BYTES_MAX` bytes of replies.
     cached: VecDeque<(u64, CachedReply)>,
@@ -71,6 +72,8 @@ impl CachedSession {
         self.bytes += cached.bytes();
         self.cached.push_back((sequence, cached));
     }
+    /// Drops the oldest batch beyond `WINDOW`, and reduces the oldest replies to their digests until the rest
+    /// fit `BYTES_MAX`.
     fn shrink(&mut self) {
         if WINDOW < self.cached.len() {
             self.bytes -= self.cached.pop_front().map_or(0, |(_, oldest)| oldest.bytes());
@@ -179,6 +182,7 @@ impl ReplyCache {
     }
 }
 
+/// Decodes one batch's sequence number and cached replies.
 fn reply(bytes: &mut &[u8]) -> Option<(u64, CachedReply)> {
     let sequence = u64::from_le_bytes(array(bytes)?);
     let [is_whole] = array(bytes)?;

@@ -1,5 +1,5 @@
-//! Deduplication: [`Sessions`] records the last applied batch of each origin, which is a request stream of a
-//! node or client in one incarnation (run of its process).
+//! Deduplication: [`Sessions`] records the last applied batch of each *origin*. An origin is one request
+//! stream (`Origin::lane`) of a node or client, in one incarnation (`Origin::boot`, a run of its process).
 //!
 //! The table is replicated state, so snapshots and digests include it. Otherwise a command could be applied
 //! again after a leader change (Raft thesis 6.3). The reply cache and the membership are stored with it,
@@ -127,7 +127,8 @@ impl Sessions {
         }
     }
     /// Removes the sessions of the nodes that have no signing key in `membership`, when a protocol switch
-    /// installs it. This applies only to Byzantine-tolerant groups, which alone list clients.
+    /// installs that membership. It does nothing unless the membership lists clients, which only those of
+    /// Byzantine-tolerant groups do.
     pub(super) fn forget_without_key(&mut self, membership: &Membership) {
         if !membership.clients.is_empty() {
             let signers: Vec<NodeId> = membership.signing_keys().map(|(node, _)| node).collect();

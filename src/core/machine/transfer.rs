@@ -1,9 +1,9 @@
 //! Certified state transfer: [`Transfer`] verifies an incoming snapshot range by range, and says what to
-//! write and what to request next.
+//! write and what to request next. A *range* is a numbered part of the state with a digest of its own.
 //!
-//! It first fetches the *manifest*, which lists the digest and length of each range and must hash to the
-//! state digest that a quorum has certified. Then it fetches the ranges that the local snapshot lacks. The
-//! caller owns the files and chooses the source.
+//! The transfer first fetches the *manifest*, which lists the digest and length of each range and must hash
+//! to the state digest that a quorum has certified. Then it fetches the ranges that the local snapshot lacks.
+//! The caller owns the files, and chooses the *source*, the peer that sends the data.
 
 use super::Ranged;
 use crate::base::{Body, Digest};
@@ -58,6 +58,7 @@ pub struct Transfer<M: Ranged> {
     layout: M::Layout,
     /// The part of the manifest that has arrived.
     manifest: Vec<u8>,
+    /// `None` until the manifest is verified.
     stage: Option<Stage<M>>,
 }
 
@@ -66,7 +67,7 @@ struct Stage<M: Ranged> {
     assembly: M::Assembly,
     /// The ranges that are neither in the file nor requested, in descending order.
     missing: Vec<u32>,
-    /// The requested ranges.
+    /// The numbers of the requested ranges, as little-endian 32-bit integers.
     requested: Body,
     /// How many of the requested ranges have arrived.
     received: usize,
@@ -125,6 +126,8 @@ impl<M: Ranged> Transfer<M> {
         }
     }
 
+    /// Verifies the complete manifest, and marks all its ranges as missing. Returns the first bytes of the
+    /// snapshot file.
     fn begin(&mut self, bytes: &[u8]) -> Result<Vec<u8>, M::Error> {
         let (assembly, preamble) = M::begin_assembly(bytes, &self.id, &self.layout, self.digest)?;
         let mut missing = M::ranges(&assembly);
@@ -177,6 +180,8 @@ impl<M: Ranged> Stage<M> {
         self.buffer.clear();
     }
 
+    /// Receives a chunk of the response to `requested`. Each range in a response is preceded by its 32-bit
+    /// length.
     fn chunk(&mut self, offset: u64, total: u64, body: &Bytes) -> ChunkOutcome {
         if offset != self.offset {
             return if self.offset < offset {

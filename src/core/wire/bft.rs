@@ -1,6 +1,7 @@
 //! The signed statements that all Byzantine-tolerant protocols share: batches, and the votes and certificates
-//! that end an epoch (the period of one membership). The hash domains say "pbft" for compatibility with
-//! release 0.1.0.
+//! that end an epoch (the period of one membership). The hash domains say "pbft" for every protocol, and
+//! cannot change because stored signatures depend on them. A *cosignature* is the ML-DSA signature that
+//! accompanies an Ed25519 signature in a post-quantum cluster.
 //!
 //! ```text
 //! epoch vote   epoch u64 · slot u64 · digest 32 · members 32 · signature 64

@@ -1,10 +1,11 @@
 //! The encoding of message headers. They are flat rkyv archives without relative pointers, so validation only
 //! checks the length and the few constrained bytes (enums, flags).
 //!
-//! A message consists of a 16-byte prefix (length, group, kind, number of entries), the header of its kind,
-//! and one header per entry. Bodies are stored separately: a header says whether it has one, and takes the
-//! next body from the frame's table. Every header has exactly one encoding, so an accepted message encodes to
-//! the same bytes again.
+//! A message consists of a 16-byte prefix (length, group, kind, number of entries), the header of its kind
+//! (its *own* header), and one header per entry. *Bodies*, which are the payloads, are stored separately and
+//! listed in the table of the frame that carries the message. A header says whether it has a body, and takes
+//! the next one from that table. Every header has exactly one encoding, so an accepted message encodes to the
+//! same bytes again.
 
 use super::entry::{Entry, EntryKind};
 use super::{Message, codec_crdt, codec_forward, codec_honeybadger, codec_paxos, codec_pbft, codec_raft};
@@ -131,7 +132,8 @@ pub(super) fn commands_of(has: bool, bodies: &mut dyn Bodies) -> Result<Body, Co
     if BATCH_BYTES_MAX < body.len() { Err(CodecError::LongBatch(body.len())) } else { Ok(body) }
 }
 
-/// The header of an entry. It is the same in a frame and in a log record.
+/// The header of an entry. It is the same in a frame and in a log record. Its fields are those of `Entry`,
+/// with the origin split into `node`, `lane` and `boot`.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
 pub(super) struct EntryHeader {
     term: u64,

@@ -1,4 +1,9 @@
-//! The header encoding of [`forward::Message`](super::forward::Message).
+//! The header encoding of [`forward::Message`](super::forward::Message), the messages between nodes that
+//! belong to no consensus protocol, such as forwarded batches and their replies.
+//!
+//! Each header has the fields of its message, where they are documented. `boot` and `lane` identify the
+//! submitter: its incarnation (run of the process), and its front end or request stream. `has_body` says
+//! whether the message takes the frame's next payload, and `zero` is padding.
 
 use super::codec::{Bodies, CodecError, HeaderBuffer, OWN_HEADER_MAX, body_of, commands_of, put, take};
 use super::entry::Batch;
@@ -49,6 +54,7 @@ struct SignatureHeader {
 }
 #[derive(Archive, Serialize, Deserialize)]
 struct AwaitedHeader {
+    /// A bit mask of the replicas whose replies the batch's submitter waits for.
     nodes: u64,
 }
 #[derive(Archive, Serialize, Deserialize)]
@@ -72,6 +78,7 @@ struct ReadHeader {
 struct StaleReadHeader {
     boot: u64,
     id: u64,
+    /// The sequence number of the sender's batch that the receiver must have applied first.
     after: u64,
     bound_ms: u32,
     has_body: bool,
@@ -80,6 +87,7 @@ struct StaleReadHeader {
 #[derive(Archive, Serialize, Deserialize)]
 struct ReportHeader {
     clock: u64,
+    /// The number of the sender's last durable write to its log.
     position: u64,
 }
 #[derive(Archive, Serialize, Deserialize)]
@@ -178,6 +186,7 @@ enum Why {
     Unsigned,
 }
 
+/// Appends the message's header and returns its kind.
 pub(super) fn encode(out: &mut HeaderBuffer, message: &Message) -> u8 {
     match message {
         Message::Batch { batch, attempt } => {

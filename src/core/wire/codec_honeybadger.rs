@@ -1,5 +1,6 @@
 //! The header encoding of HoneyBadgerBFT's [`Message`] and of its [`Note`], the record that a replica writes
-//! to its log.
+//! to its log. The fields are documented at those types. A note's `place` is the slot under which the log
+//! stores it.
 
 use super::codec::{self, Bodies, CodecError, EntryHeader, HeaderBuffer, body_of, put, take, take_entries};
 use super::codec_forward::{BatchHeader, put_batch};
@@ -24,6 +25,7 @@ const CHECKPOINTING: u8 = 137;
 /// The message kinds of this protocol.
 pub(super) const KINDS: RangeInclusive<u8> = STEP..=CHECKPOINTING;
 
+/// The first of the kinds of notes, which are numbered separately from the kinds of messages.
 const PROPOSED: u8 = 128;
 const SENT: u8 = 129;
 const RETIRED: u8 = 130;
@@ -33,7 +35,9 @@ const CHECKPOINTING_NOTE: u8 = 132;
 /// The header of every message but `Request`. Fields that a kind does not use are zero.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq)]
 struct Header {
+    /// The message's numeric fields, in the order that `header_of` gives them.
     numbers: [u64; 3],
+    /// The message's boolean field, if it has one.
     flag: bool,
     has_body: bool,
     zero: [u8; 6],
@@ -84,6 +88,7 @@ fn header_of(message: &Message) -> (u8, Header) {
     (kind, Header { numbers, flag, has_body, zero: [0; 6] })
 }
 
+/// Returns the message's payload, not counting the bodies of the entries that it carries.
 fn own_body(message: &Message) -> Option<&Body> {
     match message {
         Message::Step { payload: body, .. }

@@ -1,5 +1,6 @@
 //! The encoding of [`paxos::Message`](super::paxos::Message) and of [`paxos::Note`](super::paxos::Note), the
-//! record that a replica writes to its log.
+//! record that a replica writes to its log. The fields are documented at those types. A note's `place` is the
+//! slot under which the log stores it.
 
 use super::codec::{self, Bodies, CodecError, EntryHeader, HeaderBuffer, OWN_HEADER_MAX, body_of, put, take};
 use super::hop::{META_MAX, RecordKind, Stored};
@@ -18,9 +19,13 @@ const NOTE_KINDS: RangeInclusive<u8> = 32..=47;
 struct Header {
     ballot: u64,
     commit: u64,
+    /// The commit index that the sender would still have after a crash.
     recorded: u64,
+    /// The numeric fields of the message's kind, in the order that `header_of` gives them.
     numbers: [u64; 6],
+    /// The number of earlier members that had the sender's position.
     generation: u32,
+    /// The boolean fields of the message's kind, in the same way.
     flags: [bool; 2],
     zero: [u8; 2],
 }

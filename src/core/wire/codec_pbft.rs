@@ -1,5 +1,8 @@
 //! The header encoding of [`pbft::Message`](super::pbft::Message). Lists (entries, votes, signatures) follow
-//! the message's own header, and the prefix holds their length.
+//! the message's own header, and the prefix that every message begins with holds their length.
+//!
+//! Each header has the fields of its message, where they are documented. `has_body` says whether the message
+//! takes the frame's next payload, and `zero` is padding.
 
 use super::codec::{
     self, Bodies, CodecError, EntryHeader, HeaderBuffer, OWN_HEADER_MAX, body_of, put, take, take_entries,
@@ -28,6 +31,7 @@ const HAVE: u8 = 25;
 const REQUEST: u8 = 26;
 const CHUNK_REQUEST: u8 = 27;
 const CHUNK: u8 = 28;
+/// A primary's signed slot assignments (`Message::Shown`).
 const SHOWN: u8 = 29;
 const ACCUSE: u8 = 30;
 const EPOCH_VOTE: u8 = 31;
@@ -54,7 +58,9 @@ struct SignatureHeader {
 #[derive(Archive, Serialize, Deserialize)]
 struct MacsHeader {
     nodes: u64,
+    /// A bit mask of the replicas whose replies the batch's submitter waits for.
     awaited: u64,
+    /// Whether the primary sent the proposal before it was durable in the primary's own log.
     early: bool,
     zero: [u8; 7],
 }
@@ -65,6 +71,7 @@ struct VoteHeader {
 }
 #[derive(Archive, Serialize, Deserialize)]
 struct KeptHeader {
+    /// Whether replicas take a snapshot at this checkpoint.
     kept: bool,
     zero: [u8; 7],
 }
@@ -74,10 +81,15 @@ struct StatusHeader {
     stable: u64,
     executed: u64,
     bad_macs: u64,
+    /// Whether the view has begun.
     active: bool,
+    /// Whether the receiver should send the bodies of missing entries.
     bodies: bool,
+    /// Whether the sender finds the primary slow or unfair.
     complains: bool,
+    /// Whether the sender wants votes directly, instead of relayed by the primary.
     directly: bool,
+    /// Whether the sender is making steady progress.
     moves: bool,
     zero: [u8; 3],
 }
@@ -294,6 +306,7 @@ fn encode_chunk(out: &mut HeaderBuffer, message: &Message) -> u8 {
     }
 }
 
+/// Encodes a `Decided`, `Have` or `Want`, and returns its kind.
 fn encode_values(out: &mut HeaderBuffer, message: &Message) -> u8 {
     match message {
         Message::Decided { entries, votes } => {

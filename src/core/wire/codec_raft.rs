@@ -1,4 +1,7 @@
 //! The header encoding of [`raft::Message`](super::raft::Message).
+//!
+//! Each header has the fields of its message, where they are documented. `has_body` says whether the message
+//! takes the frame's next payload, and `zero` is padding.
 
 use super::codec::{
     Bodies, CodecError, HeaderBuffer, OWN_HEADER_MAX, all_zero, body_of, put, take, take_entries,
@@ -26,7 +29,9 @@ struct VoteHeader {
     term: u64,
     last_slot: u64,
     last_term: u64,
+    /// Whether this is a pre-vote.
     pre: bool,
+    /// Whether the old leader asked for this election.
     transfer: bool,
     zero: [u8; 6],
 }
@@ -82,6 +87,8 @@ struct ChunkReplyHeader {
     installed: bool,
     zero: [u8; 7],
 }
+/// The header of a `Marker`: a snapshot without content, which tells a witness how far it may compact its
+/// log.
 #[derive(Archive, Serialize, Deserialize)]
 struct MarkerHeader {
     term: u64,
@@ -101,6 +108,7 @@ struct ReadIndexReplyHeader {
     term: u64,
     id: u64,
     slot: u64,
+    /// Whether the sender is the leader. If not, there is no read index and `slot` is zero.
     leads: bool,
     zero: [u8; 7],
 }
@@ -118,10 +126,13 @@ struct HeartbeatHeader {
 struct HeartbeatReplyHeader {
     term: u64,
     round: u64,
+    /// Whether the follower has restarted, and cannot confirm that its log matches up to the heartbeat's
+    /// commit index.
     lags: bool,
     zero: [u8; 7],
 }
-/// The header of a `Signal`. Fields that its kind does not use are zero.
+/// The header of a `Signal`, which is a message about quiescence, leader placement, membership or leases.
+/// Fields that its kind does not use are zero.
 #[derive(Archive, Serialize, Deserialize, PartialEq)]
 struct SignalHeader {
     term: u64,
@@ -129,8 +140,10 @@ struct SignalHeader {
     number: u64,
     kind: u8,
     leader: u8,
+    /// Whether an operator chose the leader.
     pinned: bool,
     zero: u8,
+    /// The duration of a lease promise.
     millis: u32,
 }
 const _: () = assert!(size_of::<ArchivedChunkHeader>() <= OWN_HEADER_MAX);

@@ -1,4 +1,9 @@
-//! Encodes a [`Record`] as a header and a body, which `log` stores without interpreting them.
+//! Encodes a [`Record`], which is state that a protocol core persists, as a header and a body. `log` stores
+//! both without interpreting them.
+//!
+//! A *note* is a record of PBFT, Paxos or HoneyBadgerBFT. A stored record's `place` is the slot under which
+//! the log keeps it until compaction, and its `ticket` is its sequence number in the log. `RecordKind::Floor`
+//! is a compaction point, and `Record::Marker` is that of a witness.
 
 use super::codec::{self, CodecError, EntryHeader, HeaderBuffer};
 use super::hop::{META_MAX, Meta, RecordKind, Stored};
@@ -13,6 +18,7 @@ use thiserror::Error;
 struct VoteHeader {
     term: u64,
     vote: u8,
+    /// Whether the replica has voted in this term. If not, `vote` is zero.
     voted: bool,
     zero: [u8; 6],
 }
@@ -21,7 +27,9 @@ struct CompactionHeader {
     term: u64,
     stamp: u64,
 }
-/// The kind of a PBFT note (a record of protocol state). Every note's header holds it.
+/// The kind of a PBFT note. Every note's header holds it. The kinds are named after the variants of
+/// `pbft::Note`: `Learned` is a decided value that was fetched from peers, and `Passed` is the low water
+/// mark.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
 #[repr(u8)]
 enum NoteKind {
@@ -247,6 +255,8 @@ fn put_note(header: &mut HeaderBuffer, note: Note) -> Body {
     Body::EMPTY
 }
 
+/// Decodes a PBFT note. Checkpoint, low water mark and epoch notes are stored one slot above the slot that
+/// they are about.
 fn take_note(header: &mut &[u8], stored: &Stored) -> Result<Note, CodecError> {
     let NoteHeader { view, kind, flag, zero } = codec::take(header)?;
     codec::all_zero(&zero)?;

@@ -1,5 +1,5 @@
-//! Marker entries, with which a member makes its group purge deleted data, take a snapshot or advance the
-//! log's time. They exist from feature level 5 on.
+//! Marker entries: entries without commands, with which a member makes its group purge deleted data, take a
+//! snapshot or advance the log's time. They exist from feature level 5 on.
 
 use super::{Batch, Entry};
 use crate::base::{Body, Origin};
@@ -13,9 +13,11 @@ pub(crate) const LANE: u8 = 248;
 pub enum Marker {
     /// Removes the cached replies, and a part of the data that deletions have left in the state.
     Purge,
-    /// A snapshot is due. Where the protocol schedules them, it is taken at the next checkpoint.
+    /// A snapshot is due. In a protocol that takes snapshots only at checkpoints, it is taken at the next
+    /// one.
     Snapshot,
-    /// Fills a slot before that checkpoint, or carries a new timestamp for a read.
+    /// Has no effect of its own. It fills a slot so that the log reaches the checkpoint of a due snapshot, or
+    /// carries a new timestamp for a read.
     Padding,
 }
 

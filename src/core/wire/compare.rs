@@ -5,7 +5,8 @@
 use crate::base::{Body, Digest, NodeId, NodeSet, Slot, Stamp};
 use std::time::Duration;
 
-/// The first byte of a message with requested values. Its receiver may be too far behind to know that the sender is a member.
+/// The first byte of a message that delivers stored values which a peer has requested. Its receiver may be
+/// too far behind to know that the sender is a member.
 pub const VALUES_RESPONSE: u8 = 6;
 
 /// The members of a group that hold its state, which excludes witnesses.
@@ -55,7 +56,8 @@ pub enum Report {
         /// The last applied slot.
         slot: Slot,
     },
-    /// The answer to [`Command::Repair`].
+    /// The answer to [`Command::Repair`]: the store has chosen the rendezvous, which is the slot at which the
+    /// replicas compare their states (see [`Command`]).
     Armed {
         /// The log time of the rendezvous.
         at: Stamp,

@@ -1,13 +1,14 @@
-//! The current membership, shared with the agents of a node that need it. Only the replica writes it: when an
-//! epoch begins, or while a reconfiguration is pending.
+//! The current membership, shared with the agents (pipeline stages) of a node that need it. Only the replica
+//! writes it: when an epoch begins, or while a reconfiguration is pending.
 //!
 //! Under joint consensus it lists:
 //!
 //! - the newest committed membership of group 1 that the node trusts;
-//! - as guests, the members of an uncommitted configuration, nodes that were removed in the last 3 s, and a node that waits to be added.
+//! - *guests*, which may connect although they are not members: the members of an uncommitted configuration,
+//!   nodes that were removed in the last 3 s, and a node that waits to be added.
 //!
-//! Once the catalog needs signatures, a node trusts only memberships that the operator has signed, whether they come from its log or from a
-//! peer.
+//! Once the catalog needs signatures, a node trusts only memberships that the operator has signed, whether
+//! they come from its log or from a peer.
 
 use super::bft::{EpochCertificate, Vote};
 use super::members::{Member, Membership};
@@ -38,7 +39,8 @@ pub struct CurrentMembership {
     pub guests: Vec<Member>,
 }
 
-/// A committed membership of group 1, as peers send it and as a node stores it. Later releases may append fields.
+/// A committed membership of group 1, as peers send it and as a node stores it. Decoding ignores any bytes
+/// after the membership.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Notice(pub Membership);
 

@@ -1,4 +1,6 @@
-//! Envelope encryption of a frame's bodies, so that a leader encrypts a batch once for all followers.
+//! Envelope encryption of a frame's bodies (its payloads), so that a leader encrypts a batch once for all
+//! followers. The bodies are encrypted under a one-time *content key*. Each link encrypts only that key, the
+//! message headers, and the *table* that lists the bodies' digests.
 //!
 //! ```text
 //! header | content key, table, message headers | AEAD tag | bodies
@@ -22,11 +24,12 @@ const BODY_BYTES_MIN: usize = 8 << 10;
 const KEY_BYTES: usize = 32;
 
 /// The bodies that were encrypted last, kept for the frames to other peers. It holds their key, so drop it
-/// after each turn of the agent.
+/// after each pass of the event loop.
 #[derive(Default)]
 pub struct SharedBodies(Option<Encrypted>);
 
 pub(super) struct Encrypted {
+    /// The frame's table, which identifies the bodies.
     table: Vec<u8>,
     pub key: ContentKey,
     pub ciphertext: Bytes,
@@ -37,6 +40,7 @@ pub(super) fn overhead(keys: &DirectionKeys) -> usize {
     KEY_BYTES + CIPHER_OVERHEAD + keys.content_overhead()
 }
 
+/// Returns whether a frame with this many bytes of bodies uses envelope encryption.
 pub(super) fn applies(keys: &DirectionKeys, body_bytes: usize) -> bool {
     keys.uses_envelopes() && BODY_BYTES_MIN <= body_bytes
 }

@@ -1,5 +1,8 @@
 //! Messages that forward commands from the node that a client is connected to, to the node that can order
 //! them. They are the same for every consensus protocol.
+//!
+//! A batch's *origin* is its submitter. Messages identify it by `boot`, its incarnation (one run of its
+//! process), and by `lane`, its front end or request stream.
 
 use super::Batch;
 use crate::base::{Body, Digest, NodeId, Stamp};
@@ -61,7 +64,7 @@ pub enum Message {
     Report {
         /// The sender's wall clock.
         clock: Stamp,
-        /// The sender's log is durable up to this batch.
+        /// The number of the sender's last durable write to its log.
         position: u64,
     },
     /// The sender's catalog if it is signed, when it changes and when a link comes up. Catalogs exist from feature level 3 on.

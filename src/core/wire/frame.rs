@@ -1,5 +1,6 @@
-//! Frames, the unit of transmission between nodes. A frame holds all messages that one turn of the event loop
-//! has produced for one peer and priority, under one header and one MAC.
+//! Frames, the unit of transmission between nodes. A frame holds all messages that one pass of the event loop
+//! has produced for one peer and priority, under one header and one MAC. A *body* is a message's payload, and
+//! a *link* is the connection to a peer.
 //!
 //! ```text
 //! header    64 bytes     magic, version, priority, flags, length, counts, sender, counter, MAC
@@ -86,7 +87,8 @@ impl Priority {
             Message::Forward(super::forward::Message::Replied(reply)) if !reply.body.is_empty() => {
                 Priority::Bulk
             }
-            // A status must not overtake the updates that it counts.
+            // All packets of an eventual group share one queue, because a status must not overtake the
+            // updates that its version vector includes.
             Message::Eventual(_) => Priority::Bulk,
             Message::Pbft(message) => Priority::of_pbft(message),
             Message::HoneyBadger(message) if message.is_bulk() => Priority::Bulk,

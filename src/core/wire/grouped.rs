@@ -1,4 +1,5 @@
-//! Lets one ring buffer between two agents carry the values of many consensus groups.
+//! Lets one ring buffer between two agents (stages of a node's pipeline) carry the values of many consensus
+//! groups.
 //!
 //! A *selector* in the ring says which group the values after it belong to. Before the first selector they
 //! belong to group 1. A cluster with one group therefore never sends a selector, and a run of values of the

@@ -28,7 +28,8 @@ pub const CAPABILITY_POST_QUANTUM: u64 = 2;
 pub const CAPABILITY_AES: u64 = 4;
 /// The sender supports [`super::envelope`]. If both sides do, an encrypted link uses it.
 pub const CAPABILITY_ENVELOPE: u64 = 8;
-/// The capability bits from here to bit 15 hold the highest feature level that the sender supports. Release 0.1.0 leaves them zero.
+/// The capability bits from here to bit 15 hold the highest feature level that the sender supports. Zero
+/// stands for level 1.
 pub const CAPABILITY_LEVEL_SHIFT: u32 = 8;
 /// The capability bits from here to bit 23 hold the number of the sender's shard.
 pub const CAPABILITY_SHARD_SHIFT: u32 = 16;
@@ -93,7 +94,7 @@ pub enum Packet {
     OtherVersion(u16),
     /// A message of the Noise handshake.
     Noise(Vec<u8>),
-    /// The acceptor has admitted the dialer. Frames follow.
+    /// The side that accepted the connection has admitted the side that opened it. Frames follow.
     Ready,
     /// The sender's part of the ML-KEM key agreement ([`Exchange`](crate::crypto::Exchange)).
     Share(Vec<u8>),
@@ -170,7 +171,7 @@ impl Packet {
             }
             Packet::Refuse { code, text } => {
                 out.push(code.map_or(0, |code| code as u8));
-                // A character cut in two reads as a replacement character.
+                // Truncating may split a UTF-8 character. The receiver then shows a replacement character.
                 out.extend_from_slice(&text.as_bytes()[..text.len().min(CONTENT_MAX - 1)]);
                 KIND_REFUSE
             }

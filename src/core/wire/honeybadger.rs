@@ -1,6 +1,8 @@
 //! The messages and log records of HoneyBadgerBFT.
 //!
-//! An *epoch* is one run of the protocol. Its number also names the membership that runs it, and is the term of its entries.
+//! An *epoch* here is one run of the protocol, which decides one set of proposals. The high bits of its
+//! number are the *membership epoch*, the number of the membership that runs it. The whole number is the term
+//! of its entries. A *shard* here is one erasure-coded fragment of a proposal.
 
 use super::{Batch, Entry, EntryKind};
 use crate::base::{Body, NodeSet, Slot};
@@ -132,7 +134,7 @@ pub fn ends_epoch(entry: &Entry) -> bool {
 impl Message {
     /// Whether the message carries commands or shards.
     pub(super) fn is_bulk(&self) -> bool {
-        /// No vote or share is longer.
+        /// Every vote and every threshold share fits this size.
         const SMALL_BYTES_MAX: usize = 256;
         match self {
             Message::Step { payload, .. } => SMALL_BYTES_MAX < payload.len(),

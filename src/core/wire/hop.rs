@@ -1,4 +1,5 @@
-//! The values that a node's agents pass to each other over ring buffers. Agents never call or name each other.
+//! The values that a node's *agents*, the stages of its pipeline, pass to each other over ring buffers.
+//! Agents never call or name each other.
 //!
 //! ```text
 //! rx -> open: Incoming       open -> replica: Opened     take -> replica: Demand      replica -> log: Stored
@@ -6,13 +7,15 @@
 //! rx -> seal: SealLink       rx -> tx: SendLink
 //! ```
 //!
-//! `rx` and `tx` receive from and send to peers. `open` verifies incoming frames, and `seal` authenticates outgoing ones. `take` parses
-//! client commands and `reply` sends the results; together they are a *front end*. `replica` runs the consensus cores, `log` writes the
-//! write-ahead log, and `store` applies committed entries. The snapshot manager exchanges [`Keep`], [`Kept`] and [`Load`] with the replica
-//! and the store.
+//! `rx` and `tx` receive from and send to peers. `open` verifies incoming frames, and `seal` authenticates
+//! outgoing ones. `take` parses client commands and `reply` sends the results; together they are a *front
+//! end*. `replica` runs the consensus cores, `log` writes the write-ahead log, and `store` applies committed
+//! entries. The snapshot manager exchanges [`Keep`], [`Kept`] and [`Load`] with the replica and the store.
 //!
-//! A *link* is an authenticated connection to a peer, and a *slot* is a log index. The *origin* of a batch is the front end or native
-//! client that submitted it.
+//! A *link* is an authenticated connection to a peer, and a *slot* is a log index. The *origin* of a batch is
+//! the front end or native client that submitted it. An *incarnation* is one run of a node's process. A
+//! *certified* state is one whose digest a quorum has signed. It is transferred in *ranges*, which are
+//! numbered parts with one Merkle leaf each.
 
 use super::compare::{Command, Report};
 use super::frame::Priority;
@@ -176,7 +179,8 @@ pub struct PeerCounters {
     pub incarnation: SharedCounter,
     /// The highest durable log position that the peer has reported.
     pub position: SharedCounter,
-    /// The generation (`members::MemberId`) of the member that `incarnation` and `position` describe.
+    /// The generation of the member that `incarnation` and `position` describe. It counts the earlier members
+    /// with the same node id (`members::MemberId`).
     pub generation: SharedCounter,
 }
 
@@ -216,7 +220,8 @@ pub struct FollowerCounters {
     pub restored: SharedCounter,
 }
 
-/// replica -> seal: a message that may be sent now. One turn's messages for the same peer share a frame.
+/// replica -> seal: a message that may be sent now. The messages for one peer from one pass of the event loop
+/// share a frame.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Outgoing {
     /// The destination node.
@@ -240,7 +245,8 @@ pub enum Demand {
         body: Body,
         /// An upper bound of the logical bytes by which the commands can grow the store.
         growth: u64,
-        /// When the batch left the front end. Until then, this is when its first command arrived.
+        /// When the batch left the front end. While the front end still holds the batch, this is when its
+        /// first command arrived.
         left: Instant,
     },
     /// A batch of linearizable reads.
@@ -252,7 +258,7 @@ pub enum Demand {
     },
     /// Like `Read`, in a mode other than linearizable. Both take their ids from the same sequence.
     ReadAs {
-        /// See `Read::id`.
+        /// The batch's id, from the same sequence as `Read::id`.
         id: u64,
         /// The commands, in `resp::batch` form.
         body: Bytes,
@@ -335,7 +341,8 @@ pub enum Decided {
 pub enum Feedback {
     /// Answers `Decided::Digest`.
     Digested(Digested),
-    /// A read needs an entry with a newer timestamp. The replica submits a `compaction::Marker`.
+    /// A read needs an entry with a newer timestamp. The replica submits a marker (`compaction::Marker`),
+    /// which is an entry without commands.
     MarkerWanted {
         /// The group that is read from.
         group: GroupId,

@@ -45,7 +45,8 @@ fn messages() -> Vec<Message> {
     ]
 }
 
-/// The fixture has a digest of each frame, because the frames are long. All but the first have renewed keys.
+/// The fixture stores only a digest of each frame, because the frames are long. All frames but the first have
+/// renewed keys.
 #[test]
 fn cosigned_messages_and_renewed_frames_keep_their_encoding() {
     let keys = || DirectionKeys::derive(&[7; 32], false);

@@ -1,18 +1,18 @@
 //! Encodes a member's vote for a feature level as a batch.
 //!
-//! A vote is a batch without commands, marked by a reserved value of `Origin::lane`. Its incarnation field
-//! holds the level and a serial number, and its sequence number holds the excused members.
+//! A vote is a batch without commands, marked by a reserved value of `Origin::lane`. `Origin::boot` holds the
+//! level and a serial number. The sequence number holds the *excused* members, whose votes the voter does not
+//! wait for.
 //!
-//! Release 0.1.0 orders such a batch and records it in its session table like any other. Votes therefore keep
-//! the digests and snapshots of both releases equal, even if a Byzantine member votes early. In a PBFT group
-//! the batch's signature authenticates the voter.
+//! The log orders such a batch like any other, and the session table (`machine::sessions`) records it, so
+//! snapshots and digests cover the votes. In a PBFT group the batch's signature authenticates the voter.
 
 use super::Batch;
 use crate::base::{NodeId, NodeSet, Origin};
 
 /// The value of `Origin::lane` that marks a feature level vote.
 pub const LANE: u8 = 254;
-/// The low bits of the incarnation field, which hold the serial number.
+/// The low bits of `Origin::boot`, which hold the serial number.
 const SERIAL_BITS: u32 = 40;
 const SERIAL_MAX: u64 = (1 << SERIAL_BITS) - 1;
 

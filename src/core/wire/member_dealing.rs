@@ -1,5 +1,5 @@
 //! The encoding of a membership's [`Dealing`], which holds its threshold keys. The catalog uses the same
-//! encoding.
+//! encoding. `faulty` is the membership's `f`, whose byte has spare bits for flags.
 //!
 //! ```text
 //! dealing   length u16 · bytes      (present if bit 6 of the encoded `faulty` is set; from feature level 3 on)

@@ -1,4 +1,4 @@
-//! [`MemberId`]: the wide id of a node, which a cluster never reuses.
+//! [`MemberId`]: a node's 32-bit id (its *wide id*), which a cluster never reuses.
 //!
 //! Messages, records and quorums name a node by its *position*, a [`NodeId`] from 1 to 63, so that a set of
 //! nodes fits one `u64`. A position is free again when its node has left. The *generation* counts the earlier

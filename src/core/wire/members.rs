@@ -176,6 +176,7 @@ pub struct Signed {
     /// Of two requests for the same epoch, the later one has the higher number.
     number: u64,
     signature: Signature,
+    /// The encoded request, followed by the operator's cosignature in a post-quantum cluster.
     reconfig: Vec<u8>,
 }
 
@@ -247,7 +248,7 @@ impl Membership {
         members.chain(clients).chain([(OPERATOR, self.operator)])
     }
     /// Returns whether the listed clients are the cluster's nodes, as in a group other than group 1. Such
-    /// clients have no link keys of their own.
+    /// clients use their node's connections, so their handshake key is all zeros.
     fn has_nodes_as_clients(&self) -> bool {
         self.clients.first().is_some_and(|client| client.key.0 == [0; 32])
     }
@@ -318,6 +319,8 @@ impl Membership {
         (read.faulty, read.dealing) = member_dealing::take(bytes, faulty)?;
         read.is_sound().then_some(read)
     }
+    /// Returns whether a decoded membership is valid: ids are in range and ascending, no key is used twice,
+    /// classical and post-quantum keys are not mixed, and there are at least `3f + 1` members.
     fn is_sound(&self) -> bool {
         let (members, clients) = (&self.members, &self.clients);
         let rises = members.is_sorted_by(|a, b| a.id < b.id) && clients.is_sorted_by(|a, b| a.id < b.id);
@@ -349,7 +352,8 @@ impl Membership {
             && is_uniform
             && self.wide_ids.is_sorted_by(|a, b| a.position() < b.position())
             && self.wide_ids.iter().all(|id| 0 < id.generation() && is_held(id));
-        // Epoch 0 is encoded only in the markers of a group that began with a witness.
+        // A membership of epoch 0 is encoded only if the group began with a witness, whose compaction records
+        // (`Record::Marker`) hold the membership.
         let is_encoded = 0 < self.epoch || !self.witnesses.is_empty();
         rises && known && differ && is_encoded && 3 * usize::from(self.faulty) < self.members.len()
     }
@@ -396,6 +400,7 @@ impl ReconfigRequest {
     pub fn decode(bytes: &[u8]) -> Option<ReconfigRequest> {
         ReconfigRequest::split(bytes).map(|(reconfig, _)| reconfig)
     }
+    /// Decodes a request, and the operator's cosignature that may follow it.
     fn split(mut bytes: &[u8]) -> Option<(ReconfigRequest, Cosignature)> {
         let cluster = ClusterId(array(&mut bytes)?);
         let window = u64::from_le_bytes(array(&mut bytes)?);
@@ -481,15 +486,17 @@ impl Members {
         }
         takes_effect
     }
-    /// Returns the positions that get a new holder above `slot`. Call it before `reach`.
+    /// Returns the positions whose deduplication sessions must be forgotten after `slot`, because other nodes
+    /// take those positions over. Call it before `reach`.
     ///
-    /// The sessions of the previous holders must be forgotten then. Otherwise a Byzantine holder could have
-    /// left an incarnation so high that all batches of its successor are stale. None of their batches can be
-    /// ordered again, because their keys were revoked an epoch ago.
+    /// A session records the newest incarnation (run of the process) of its node. If it were kept, a
+    /// Byzantine previous holder could have left an incarnation so high that all batches of its successor
+    /// count as stale. Forgetting it is safe: the previous holder's keys were revoked an epoch ago, so none
+    /// of its batches can be ordered again.
     ///
     /// In a group whose clients are nodes, a node can return with the same key, and its old batches must
-    /// remain duplicates. There the result is the positions that have no key in the next epoch. Such an epoch
-    /// lies between any two holders of a position.
+    /// remain duplicates. There the result is the positions that have no key in the next epoch. Every
+    /// position passes through such an epoch before it gets a new holder.
     pub fn taken_over_after(&self, slot: Slot) -> NodeSet {
         match (&self.now, &self.next) {
             (_, Some((boundary, next))) if *boundary == slot && next.has_nodes_as_clients() => {
@@ -562,12 +569,14 @@ impl Members {
     }
 }
 
+/// Reads `N` bytes from the start of `bytes`, and advances past them.
 pub fn array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (head, rest) = bytes.split_first_chunk::<N>()?;
     *bytes = rest;
     Some(*head)
 }
 
+/// Reads a UTF-8 string with a one-byte length, and advances past it.
 pub fn text(bytes: &mut &[u8]) -> Option<String> {
     let [length] = array(bytes)?;
     let (text, rest) = bytes.split_at_checked(length.into())?;

@@ -2,14 +2,16 @@
 //!
 //! - [`Entry`]: one entry of a group's log, committed or not.
 //! - [`Message`]: a message between replicas. Each protocol has its own file.
-//! - `hop`: the values that a node's agents pass to each other over rings.
+//! - `hop`: the values that a node's agents (the stages of its pipeline) pass to each other over ring
+//!   buffers.
 //! - [`Record`]: state that a protocol core asks to persist.
 //! - `current_membership`: the current membership, shared with all agents of a node.
-//! - `frame`, `sealer`, `opener`: the frame format, and how frames are built and verified.
+//! - `frame`, `sealer`, `opener`: the format of a frame, which holds the messages that are sent to a peer
+//!   together, and how frames are built and verified.
 //! - `opened`: the type of a message that was authenticated and well formed.
 //!
-//! Headers are flat rkyv archives at 16-byte aligned offsets. Bodies are raw bytes, identified by their
-//! digests.
+//! Headers are flat rkyv archives at 16-byte aligned offsets. Bodies (payloads) are raw bytes, identified by
+//! their digests.
 
 pub mod bft;
 pub mod codec;

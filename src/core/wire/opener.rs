@@ -1,7 +1,9 @@
-//! Verifies and decodes incoming frames, with one [`Opener`] per link.
+//! Verifies and decodes incoming frames, with one [`Opener`] per link (connection to a peer). `frame`
+//! describes the format.
 //!
-//! Each check relies only on those before it: lengths and version, the MAC, the counter, the bodies' digests,
-//! and last the message headers. A frame that fails a check has no effect except the error.
+//! Each check relies only on those before it: lengths and version, the MAC, the counter, the digests of the
+//! bodies (payloads), and last the message headers. A frame that fails a check has no effect except the
+//! error.
 
 use super::codec::{self, HEADER_ALIGN, HeaderBuffer};
 use super::envelope;

@@ -41,7 +41,7 @@ pub struct Message {
     pub commit: Slot,
     /// The sender's commit index after a crash would be at least this.
     pub recorded: Slot,
-    /// The generation of the sender's member id.
+    /// The generation of the sender's member id, which counts the earlier members with the same position.
     pub generation: u32,
     /// What the sender requests or answers.
     pub kind: Kind,
@@ -106,7 +106,7 @@ pub enum Kind {
     },
     /// The leader is alive.
     Heartbeat {
-        /// The newest round of reads that the leader wants confirmed.
+        /// The newest round of leadership confirmation for reads. The reply echoes it.
         round: u64,
         /// The leader is idle, so a follower that has its whole log may stop its timer.
         is_idle: bool,
@@ -134,7 +134,7 @@ pub enum Kind {
         /// An operator asked for it.
         is_pinned: bool,
     },
-    /// The preferred leader asks for `HandOver`.
+    /// The member that is preferred as leader, to spread the load, asks the current leader for a `HandOver`.
     Claim,
     /// A follower has restarted its timer and needs heartbeats.
     Wake,
@@ -152,7 +152,7 @@ pub enum Kind {
     ReadReply {
         /// Echo of `Read::round`.
         round: u64,
-        /// The slot asked for.
+        /// The read index or, from an acceptor without a leader, its highest accepted slot.
         slot: Slot,
     },
     /// Asks for a window of chosen values, or of a snapshot if they have left the log.

@@ -82,7 +82,8 @@ pub enum Message {
     /// The sender's progress. It lets the receiver resend what the sender lacks, and notice what it lacks
     /// itself.
     Status(Status),
-    /// The status of a replica that has nothing to do and wants to quiesce. Needs feature level 3.
+    /// The status of a replica that has nothing to do and wants to quiesce, which means to stop its timers
+    /// and messages. Needs feature level 3.
     Idle {
         status: Status,
         /// The sender does not know yet that the receiver is idle in the same state.

@@ -115,7 +115,8 @@ impl Cursor<'_> {
     fn vote(&mut self) -> Option<Vote> {
         Some(Vote { slot: Slot(self.number()?), digest: Digest(self.bytes()?) })
     }
-    fn placed(&mut self) -> Option<(Vote, View)> {
+    /// Reads a vote and the view in which it was prepared or accepted.
+    fn vote_with_view(&mut self) -> Option<(Vote, View)> {
         Some((self.vote()?, View(self.number()?)))
     }
 }
@@ -132,8 +133,10 @@ fn find<'a, T>(list: &'a [T], likely: usize, vote: &Vote, of: impl Fn(&T) -> Vot
     there.or_else(|| list.get(list.binary_search_by_key(vote, of).ok()?))
 }
 
+/// The bytes of a slot and a digest.
 const VOTE: usize = 40;
-const PLACED: usize = 48;
+/// The bytes of a slot, a digest and a view.
+const VOTE_WITH_VIEW: usize = 48;
 const SIGNATURE: usize = 64;
 /// The size of a view-change whose lists are empty.
 const CHANGE_MIN: usize = 8 + 1 + 8 + 3 * 4 + SIGNATURE;
@@ -141,23 +144,23 @@ const CHANGE_MIN: usize = 8 + 1 + 8 + 3 * 4 + SIGNATURE;
 /// Byzantine replica claims), with the same view, or with another view, which follows. A typical element of Q
 /// thus takes one or nine bytes instead of a full row.
 const NOT_ACCEPTED: u8 = 0;
-const ACCEPTED_THEN: u8 = 1;
-const ACCEPTED_LATER: u8 = 2;
+const ACCEPTED_IN_SAME_VIEW: u8 = 1;
+const ACCEPTED_IN_OTHER_VIEW: u8 = 2;
 
 impl Change {
     /// Returns the maximum size of a view-change with this many checkpoints, prepared values, and other
     /// accepted values.
     pub const fn bytes_max(checkpoints: usize, prepared: usize, others: usize) -> usize {
-        CHANGE_MIN + VOTE * checkpoints + (PLACED + 1 + 8) * prepared + PLACED * others
+        CHANGE_MIN + VOTE * checkpoints + (VOTE_WITH_VIEW + 1 + 8) * prepared + VOTE_WITH_VIEW * others
     }
     /// Returns the size of the encoding without the cosignature.
     pub fn bytes(&self) -> usize {
         let of_prepared = |(at, p): (usize, &Prepared)| {
             let is_later = self.accepted_as(at, &p.vote).is_some_and(|view| view != p.view);
-            PLACED + 1 + if is_later { 8 } else { 0 }
+            VOTE_WITH_VIEW + 1 + if is_later { 8 } else { 0 }
         };
         let prepared: usize = self.prepared.iter().enumerate().map(of_prepared).sum();
-        CHANGE_MIN + VOTE * self.checkpoints.len() + prepared + PLACED * self.others().count()
+        CHANGE_MIN + VOTE * self.checkpoints.len() + prepared + VOTE_WITH_VIEW * self.others().count()
     }
     /// Returns the latest view in which `vote`, the value at index `at` of P, was accepted.
     fn accepted_as(&self, at: usize, vote: &Vote) -> Option<View> {
@@ -183,10 +186,10 @@ impl Change {
     /// Drops values that later views have superseded, until the message is at most `most` bytes long.
     ///
     /// It first drops accepted values, from the oldest views on. If that is not enough, it drops everything
-    /// except each slot's last accepted value. That value always stays, because all replicas may have
-    /// accepted it.
+    /// except each slot's last accepted value. That value always stays: if all replicas have accepted it, it
+    /// may have been decided on the fast path.
     pub fn shorten(&mut self, most: usize) {
-        let surplus = self.bytes().saturating_sub(most).div_ceil(PLACED);
+        let surplus = self.bytes().saturating_sub(most).div_ceil(VOTE_WITH_VIEW);
         if surplus == 0 {
             return;
         }
@@ -205,6 +208,7 @@ impl Change {
             self.accepted = last;
         }
     }
+    /// Encodes the message without its signatures.
     fn content(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.bytes());
         out.put_u64_le(self.view.0);
@@ -219,9 +223,9 @@ impl Change {
             out.put_u64_le(view.0);
             match self.accepted_as(at, vote) {
                 None => out.put_u8(NOT_ACCEPTED),
-                Some(accepted) if accepted == *view => out.put_u8(ACCEPTED_THEN),
+                Some(accepted) if accepted == *view => out.put_u8(ACCEPTED_IN_SAME_VIEW),
                 Some(accepted) => {
-                    out.put_u8(ACCEPTED_LATER);
+                    out.put_u8(ACCEPTED_IN_OTHER_VIEW);
                     out.put_u64_le(accepted.0);
                 }
             }
@@ -247,16 +251,16 @@ impl Change {
     pub fn decode(bytes: &[u8]) -> Option<Change> {
         let mut at = Cursor(bytes);
         let (view, node, stable) = (View(at.number()?), NodeId(at.bytes::<1>()?[0]), Slot(at.number()?));
-        let counts = [at.count(VOTE)?, at.count(PLACED)?, at.count(PLACED)?];
+        let counts = [at.count(VOTE)?, at.count(VOTE_WITH_VIEW)?, at.count(VOTE_WITH_VIEW)?];
         let checkpoints = (0..counts[0]).map(|_| at.vote()).collect::<Option<Vec<_>>>()?;
         let (mut prepared, mut accepted) = (Vec::with_capacity(counts[1]), Vec::with_capacity(counts[1]));
         for _ in 0..counts[1] {
-            let (vote, view) = at.placed()?;
+            let (vote, view) = at.vote_with_view()?;
             prepared.push(Prepared { vote, view });
             match at.bytes::<1>()? {
                 [NOT_ACCEPTED] => (),
-                [ACCEPTED_THEN] => accepted.push(Accepted { vote, view }),
-                [ACCEPTED_LATER] => {
+                [ACCEPTED_IN_SAME_VIEW] => accepted.push(Accepted { vote, view }),
+                [ACCEPTED_IN_OTHER_VIEW] => {
                     let later = View(at.number()?);
                     if later == view {
                         return None;
@@ -268,7 +272,7 @@ impl Change {
         }
         let mut others = Vec::with_capacity(counts[2]);
         for _ in 0..counts[2] {
-            let (vote, view) = at.placed()?;
+            let (vote, view) = at.vote_with_view()?;
             others.push(Accepted { vote, view });
         }
         let (signature, cosignature) = (Signature(at.bytes()?), Cosignature::from_bytes(at.0)?);
@@ -294,6 +298,7 @@ impl NewView {
     pub fn bytes_of(changes: impl IntoIterator<Item = usize>) -> usize {
         8 + 4 + SIGNATURE + changes.into_iter().map(|bytes| 4 + bytes).sum::<usize>()
     }
+    /// Encodes the message without its signatures.
     fn content(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_u64_le(self.view.0);

@@ -21,7 +21,7 @@ pub enum Phase {
     Commit,
 }
 
-/// The votes that one replica has cast in one turn, for the collector to count and relay.
+/// The votes that one replica has cast in one pass of its event loop, for the collector to count and relay.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MacVotes {
     /// The phase that the votes belong to.
@@ -45,7 +45,7 @@ pub struct Collected {
     pub certificates: Vec<Certificate>,
 }
 
-/// The voters of one assignment, with the MACs that prove their votes to the receiver.
+/// The voters of one assignment of a value to a slot, with the MACs that prove their votes to the receiver.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Certificate {
     /// The slot and the digest assigned to it.

@@ -14,8 +14,9 @@
 //! two-successions   2 parts: an epoch vote
 //! ```
 //!
-//! In a post-quantum cluster, a cosignature ends each part of two-proposals. Where a part has no field for
-//! its cosignature, a third part lists the cosignatures.
+//! An *epoch vote* is a member's signed statement of the state and the next members at the end of an epoch.
+//! In a post-quantum cluster, every signature has an ML-DSA *cosignature*. It ends each part of
+//! two-proposals. Where a part has no field for its cosignature, a third part lists the cosignatures.
 
 use super::pbft::{Begun, Change, EpochVote, NewView, Vote};
 use super::pbft_change::put_vote;
@@ -56,7 +57,7 @@ pub enum Proof {
         /// The quorum's signatures over `digest`.
         others: Vec<(NodeId, Signature)>,
     },
-    /// Two different new-views for one view.
+    /// Two different new-views for one view, each as a signed summary.
     NewViews(Begun, Begun),
     /// Two different votes for the start of one epoch.
     EpochVotes(EpochVote, EpochVote),
@@ -71,15 +72,18 @@ pub struct Accusation {
     pub accused: NodeId,
     /// The signed statements that prove the violation.
     pub proof: Proof,
-    /// In a post-quantum cluster, one for each of the proof's `Proof::bare_signatures`, in the same order.
+    /// In a post-quantum cluster, the cosignatures that have no field in `proof`, in the order of their
+    /// signatures. `Proof::bare_signatures` gives their number.
     pub cosignatures: Vec<Cosignature>,
 }
 
 const MAGIC: &[u8; 16] = b"quorate proof 1\n";
 const VOTE: usize = 40;
 const SIGNED_VOTE: usize = VOTE + 64;
-const _: () =
-    assert!(!COSIGNATURE_BYTES.is_multiple_of(VOTE), "the length of `Words` shows whether they are cosigned");
+const _: () = assert!(
+    !COSIGNATURE_BYTES.is_multiple_of(VOTE),
+    "the length of `SignedProposals` shows whether they are cosigned"
+);
 
 impl SignedProposals {
     /// Encodes the view, the signature and the assignments.

@@ -138,7 +138,8 @@ pub enum Message {
         /// The committed membership, as [`Members`](super::members::Members) encodes it.
         members: Body,
     },
-    /// Quiescence, leader placement and leases. Needs feature level 3.
+    /// A message about quiescence (an idle group stops its timers), leader placement, membership or leases.
+    /// Needs feature level 3.
     Signal {
         /// The sender's term.
         term: Term,
@@ -169,9 +170,11 @@ pub enum Signal {
         /// The sender's leader.
         leader: NodeId,
     },
-    /// The preferred leader has caught up and asks for a leadership transfer.
+    /// The member that is preferred as leader, to spread the load, has caught up and asks for a leadership
+    /// transfer.
     Claim,
-    /// `TimeoutNow` on an operator's request. The new leader is pinned for its term.
+    /// `TimeoutNow` on an operator's request. The new leader is *pinned*: it ignores `Claim` for the rest of
+    /// its term.
     Appoint,
     /// The leader asks for a `Promise`.
     Lease {
@@ -187,11 +190,12 @@ pub enum Signal {
     },
     /// A `ReadIndex` that the leader may answer under its lease.
     LeaseIndex {
-        /// See `ReadIndex::id`.
+        /// Identifies the request, like `ReadIndex::id`.
         id: u64,
     },
-    /// The leader lists the receiver with this generation, which counts the earlier holders of the receiver's
-    /// position. A replica whose generation is above 0 ignores all other messages until it has a term.
+    /// Tells a new member that the leader lists it with this generation, which counts the earlier holders of
+    /// its position. A replica whose generation is above 0 ignores all other messages until it has a term,
+    /// because they may be meant for an earlier holder.
     Welcome {
         /// The generation of the receiver's member id.
         generation: u32,

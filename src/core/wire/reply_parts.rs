@@ -1,9 +1,10 @@
 //! Splits a [`Reply`] that exceeds a frame into parts and reassembles it, for a node that is not a member of
 //! the group. It needs feature level 4.
 //!
-//! Each part is a reply whose `lane` field is [`LANE`]. Its body is
-//! `lane u8 · offset u32 · total u32 · bytes`, little endian, where `lane` is that of the whole reply. Parts
-//! are sent in order. After a loss the receiver retries its batch, and gets all parts again.
+//! A reply's `lane` field normally names the front end or request stream that it is for. Each part is a reply
+//! whose `lane` is the reserved value [`LANE`]. Its body is `lane u8 · offset u32 · total u32 · bytes`,
+//! little endian, where `lane` is that of the whole reply. Parts are sent in order. After a loss the receiver
+//! retries its batch, and gets all parts again.
 
 use super::forward::Reply;
 use crate::base::Body;
@@ -29,7 +30,7 @@ pub fn part(reply: &Reply, offset: usize) -> Reply {
 /// The parts that have arrived of one sender's reply.
 #[derive(Default)]
 pub struct Assembly {
-    /// The reply's `boot`, `lane` and `sequence`.
+    /// Identifies the reply by its `boot` (the submitter's incarnation), `lane` and `sequence`.
     of: (u64, u8, u64),
     bytes: Vec<u8>,
 }

@@ -92,7 +92,8 @@ impl Membership {
             self.leaving.iter().for_each(|node| target.retire(node));
             (target.outgoing, target.leaving) = Default::default();
             target.epoch += 1;
-            // A joint configuration from an older release can have an f with which its target could not be decoded.
+            // A stored joint configuration can have an `f` that is too large for its target, which could then
+            // not be decoded.
             target.faulty = target.faulty.min((target.members.len().saturating_sub(1) / 3) as u8);
         }
         target
@@ -101,6 +102,8 @@ impl Membership {
     fn role_sets(&self) -> [NodeSet; 5] {
         [self.learners, self.witnesses, self.outgoing, self.leaving, self.staged]
     }
+    /// Returns whether the encoding has a section of roles, because one of the role sets or the approval is
+    /// not empty.
     pub(super) fn has_roles(&self) -> bool {
         self.role_sets() != [NodeSet::default(); 5] || !self.approval.is_empty()
     }
@@ -114,6 +117,8 @@ impl Membership {
         }
         out.put_slice(&self.approval);
     }
+    /// Decodes the section of roles into this membership. Returns `None` if it is malformed, or if its sets
+    /// contradict each other.
     pub(super) fn take_roles(&mut self, bytes: &mut &[u8]) -> Option<()> {
         let Membership { learners, witnesses, outgoing, leaving, staged, .. } = self;
         for set in [learners, witnesses, outgoing, leaving, staged] {

@@ -1,4 +1,5 @@
-//! Builds and authenticates outgoing frames, with one [`Sealer`] per link.
+//! Builds and authenticates (*seals*) outgoing frames, with one [`Sealer`] per link (connection to a peer).
+//! `frame` describes the format.
 
 use super::Message;
 use super::codec::{self, HeaderBuffer};
@@ -19,6 +20,7 @@ pub struct Sealer {
     keys: [DirectionKeys; 2],
     /// The size limit of a frame, in bytes.
     frame_bytes_max: usize,
+    /// The frame that is being filled, for each priority.
     drafts: [Draft; 2],
     /// The bodies of the message that is being added. The vector is reused for its capacity.
     bodies: Vec<Body>,
@@ -29,6 +31,7 @@ pub struct Sealer {
 struct Draft {
     /// The counter of the next frame.
     counter: u64,
+    /// The frame's table, with the digest and length of each body (payload).
     table: Vec<u8>,
     headers: HeaderBuffer,
     bodies: Vec<Bytes>,
@@ -179,6 +182,8 @@ impl Draft {
         self.body_bytes = 0;
         self.messages = 0;
     }
+    /// Builds an unencrypted frame without copying its bodies. `bound` holds the header's fields that `mac`
+    /// covers.
     fn build_plain(&mut self, header: &Header, bound: &[u8; HEADER_BOUND], mac: &[u8; 32]) -> Sealed {
         let mut front = Vec::with_capacity(HEADER_BYTES + header.front());
         [&bound[..], mac, &self.table, &self.headers].iter().for_each(|part| front.extend_from_slice(part));

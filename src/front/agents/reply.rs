@@ -1,8 +1,9 @@
 //! The agent that sends replies to clients.
 //!
 //! It receives *plans* from `Take`, which say where each connection's next replies come from, and *answers*,
-//! the results of batches. `order` puts them into each connection's order. A socket has one outstanding send,
-//! and replies that arrive meanwhile go out with the next.
+//! the results of batches. `order` puts them into each connection's order, and keeps a *line* for each
+//! connection, which is its sending state. A socket has one outstanding send, and replies that arrive
+//! meanwhile go out with the next.
 
 use crate::exchange::Collector;
 use crate::outcome::{Finished, Kind};
@@ -22,9 +23,12 @@ pub struct Reply {
     plans: Consumer<Planned>,
     /// The answers from the store, and from the replica.
     answers: [Consumer<Answer>; 2],
+    /// Tells `Take` which batches are answered.
     settled: Settled,
     order: Order,
+    /// Receives the answers, also those of other shards, and verifies them if the group requires that.
     collector: Collector,
+    /// This agent's index in its event loop, which its I/O tokens carry.
     slot: u8,
     sends: u64,
     bytes_out: u64,

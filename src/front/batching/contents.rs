@@ -11,7 +11,9 @@ use std::ops::Range;
 #[derive(Debug)]
 pub(crate) struct Outbound {
     pub to: Destination,
+    /// The request for the group.
     pub payload: Demand,
+    /// Set for a class with partitions.
     pub contents: Option<Box<Contents>>,
 }
 

@@ -88,6 +88,7 @@ pub(crate) struct BatchQueue {
     count: u32,
     /// The number of commands in the batch that left last.
     last_count: u32,
+    /// The cost of the batch that is being gathered.
     cost: Cost,
     /// The batch takes no further command.
     is_closed: bool,
@@ -102,8 +103,8 @@ pub(crate) struct BatchQueue {
     pending_bytes: u64,
     /// The bytes of the batches that were answered since the last one left. Their clients probably send as much again.
     answered_bytes: usize,
-    /// The size that the open batch will have once those clients have sent their next commands. If a batch
-    /// leaves below this size, the difference is expected in the next.
+    /// The size that the open batch will have once those clients have sent their next commands, which is when
+    /// it counts as *refilled*. If a batch leaves below this size, the difference is expected in the next.
     refilled_bytes: usize,
     /// The recent peak of the bytes of writes in flight.
     load_bytes: usize,
@@ -140,6 +141,7 @@ pub(crate) const REPLIES_AIM: u64 = 2 << 20;
 const LARGE_BYTES: usize = 64 << 10;
 /// A large batch with fewer commands than this indicates long values rather than a heavy load.
 const MANY_COMMANDS: u32 = 64;
+/// The longest time that an idle group waits for the clients of the last batch to send their next commands.
 const REFILL_WITHIN: Duration = Duration::from_millis(2);
 
 /// A saved position in a `BatchQueue`, to which it can be rewound.
@@ -242,6 +244,8 @@ impl BatchQueue {
         self.must_run |= cost.growth == 0;
         self.bytes.len() - before
     }
+    /// Closes the batch that is being gathered, and returns its number, its bytes, and the growth of the
+    /// store to declare for it.
     fn leave(&mut self) -> Option<(u64, Bytes, u64)> {
         if self.count == 0 {
             return None;
@@ -274,7 +278,8 @@ impl BatchQueue {
         let (_, bytes, cost) = position.and_then(|at| self.pending.remove(at)).expect("a batch settles once");
         self.pending_bytes -= bytes as u64;
         self.pending_cost -= cost;
-        // Clients that have missed a whole round are not expected any more.
+        // On the first answer since a batch has left, stop expecting the clients of earlier batches that have
+        // still sent nothing.
         self.refilled_bytes =
             bytes + if self.answered_bytes == 0 { self.bytes.len() } else { self.refilled_bytes };
         self.answered_bytes += bytes;
@@ -305,7 +310,8 @@ pub(crate) struct Gather {
     pub reader: u32,
     /// When the gathered writes were first found waiting. `None` while there are none.
     lingering_since: Option<Instant>,
-    /// Until when an idle group waits for the clients of the last batch: a fraction of its latency, in case they do not return.
+    /// Until when an idle group waits for the clients of the last batch to send more. The wait is a fraction
+    /// of that batch's latency, because they may send nothing.
     clients_back_by: Instant,
     /// Whether the group's batches run one after another, so that one large batch is much cheaper than two.
     pub is_serial: bool,

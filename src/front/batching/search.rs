@@ -14,7 +14,8 @@ fn count(text: Option<&[u8]>) -> Option<usize> {
     std::str::from_utf8(text?).ok()?.parse().ok()
 }
 
-/// Whether all keys that an `FT.CREATE` covers belong to the group of its name, or its class if `may_span`. `args` follow the command's name.
+/// Whether all keys that an `FT.CREATE` covers belong to the same group as the index's name or, with
+/// `may_span`, to the same class. `args` follow the command's name.
 pub(crate) fn is_reachable<'a>(
     router: &Router,
     may_span: bool,

@@ -1,7 +1,8 @@
 //! [`Sequence`]: a connection's unanswered commands by group, which decide whether its next command may proceed.
 //!
-//! A command is identified by the connection's `planned` count just after it, so it is answered once
-//! `Flow::answered` reaches that number. The crate's documentation states the ordering rules.
+//! A command is identified by its number within the connection (the `planned` count just after it), so it is
+//! answered once `Flow::answered` reaches that number. The connection *enters* a group when it sends a
+//! command to it. The crate's documentation states the ordering rules.
 
 use super::destination::{Coordination, Destination};
 use super::gather::Mark;
@@ -16,8 +17,8 @@ pub(crate) struct Newest {
     pub read: u64,
     /// The batch of that read, and whether it is a search.
     pub read_batch: (u64, bool),
-    /// The position of the read batch before the first of the consecutive reads that end with `read`. `None`
-    /// if an earlier read was still unanswered.
+    /// The position in the read batch at which the connection's latest consecutive reads begin, so that they
+    /// can be moved into the write batch. `None` if an earlier read was still unanswered.
     pub mark: Option<Mark>,
 }
 
@@ -71,7 +72,8 @@ impl Sequence {
         (self.is_relaxed && !self.group.is_class()) || self.last() <= answered
     }
 
-    /// Makes `newest` describe `group`, unless a command for it must wait. The parts of one command do not wait for each other.
+    /// Enters `group`, so that `newest` describes it. Returns false if a command for it must wait. `is_part`
+    /// says that this is one part of a command that spans groups, and such parts do not wait for each other.
     #[inline]
     pub fn enter(&mut self, group: Destination, answered: u64, is_part: bool) -> bool {
         if group == self.group && group.coordination() != Some(Coordination::Single) {

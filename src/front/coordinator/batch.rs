@@ -1,7 +1,9 @@
-//! Runs the commands of a batch, of any number of clients, as one transaction of two rounds.
+//! Runs the commands of a batch, of any number of clients, as one transaction across partitions. It takes two
+//! rounds: one for the locks, and one for the commit.
 //!
 //! A group's *share* is the commands that it runs and their locks. If some commands must wait for a partition
-//! or for a timed-out transaction, their connections continue in a separate transaction.
+//! or for a timed-out transaction, their connections continue in a separate transaction. A `SCOPE` is an
+//! internal command that precedes a restricted user's command, and gets a reply of its own.
 
 use super::locking::{Commands, Obstacle, Request, Share, Tries};
 use super::runtime::Answer;
@@ -40,6 +42,8 @@ struct Piece {
     locks: Range<usize>,
 }
 
+/// How a command runs: unchanged in one group, split into an `EXEC` for each of its groups, as a `WATCH` in
+/// each watched group, or not at all, with this error as its reply.
 enum Plan<'a> {
     Unchanged(Piece),
     Atomic(Box<(Op, Atomic<'a>)>, Vec<Piece>),
@@ -139,7 +143,7 @@ pub(super) fn push_reply((bytes, ends): (&mut Vec<u8>, &mut Vec<u32>), has_scope
 }
 
 impl<'a> Batch<'a> {
-    /// Plans the commands that have no reply yet.
+    /// Plans the commands. Each comes with its error reply if it has already been refused.
     fn new(
         class: &'a Class,
         items: impl Iterator<Item = (Item<'a>, Option<Vec<u8>>)>,
@@ -152,7 +156,8 @@ impl<'a> Batch<'a> {
         Batch { class, commands: items.map(plan).collect(), request, is_whole }
     }
 
-    /// Gives commands their errors. Returns the batch of the connections that must wait, if others need not.
+    /// Gives the commands that an obstacle has refused their errors. If only some connections must wait, it
+    /// moves their commands into a new batch, and returns that.
     fn avoid(&mut self, obstacles: &[Obstacle]) -> Option<Batch<'a>> {
         let (mut waiting, mut all) = (SortedSet::new(), Vec::new());
         for (item, plan) in std::mem::take(&mut self.commands) {
@@ -256,6 +261,7 @@ impl<'a> Batch<'a> {
         (!transaction.abort_if_unrun()).then(|| self.outcome(&answers, &answered))
     }
 
+    /// Tries to lock and commit until every command has a reply.
     fn run(mut self, mut tries: Tries<'a>) -> Task<'a, Outcome> {
         Box::pin(async move {
             while !self.request.shares.is_empty() {

@@ -1,4 +1,5 @@
-//! The steps of each command that has keys in several partitions. A command first finds every reason to fail, and then writes.
+//! The steps of each command that has keys in several partitions. A *step* is one round of commands under the
+//! transaction's locks (see `program`). A command first finds every reason to fail, and then writes.
 
 use super::program::Program;
 use super::split::{OK, each_stream, group_of, is_separable, steps_of};
@@ -61,6 +62,8 @@ impl Program<'_> {
         self.one(verb, &last).await
     }
 
+    /// Runs one command as a step, and returns its reply. Here and below, `None` means that a step has
+    /// failed, which ends the program.
     async fn one(&mut self, verb: Verb, command: &[u8]) -> Option<Vec<u8>> {
         self.together(verb, command).await?.pop()
     }
@@ -69,6 +72,7 @@ impl Program<'_> {
         self.together(verb, &commands.concat()).await?.try_into().ok()
     }
 
+    /// Runs `MSETNX`.
     async fn set_new(&mut self, command: &Command<'_>, args: &[&[u8]]) -> Option<Vec<u8>> {
         let exists = encode(Op::Exists, &Vec::from_iter(command.keys()));
         let reply = match self.one(Verb::Run, &exists).await? {
@@ -98,7 +102,8 @@ impl Program<'_> {
         let (streams, mut probes) = (each_stream(command).unwrap_or_default(), Vec::new());
         let group = quorate_resp::waiting::stream_option("GROUP", command.args()).unwrap_or_default();
         for [key, id] in streams.iter().filter_map(|args| args.last_chunk()) {
-            // A range allows a few more forms of an id, none of which begins with a digit.
+            // Check the id by passing it to `XPENDING`. That command accepts a few more forms, none of which
+            // begins with a digit, so those are replaced with an invalid id.
             let id: &[u8] = if *id == b">" {
                 b"0"
             } else if id.first().is_some_and(u8::is_ascii_digit) {

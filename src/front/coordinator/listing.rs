@@ -53,7 +53,7 @@ impl<'j> Attempts<'j> {
         is_complete.then(|| balance::sum(self.balances.values().copied()))
     }
 
-    /// Whether the replies so far may show half of a transaction.
+    /// Whether the replies so far are *torn*: they may show half of a transaction.
     pub fn is_torn(&self) -> bool {
         let (routes, class) = (self.job.runtime.routes(), self.class.first_group);
         let is_whole = |sum| routes.front_ends.transactions().is_balanced(sum, std::iter::once(class));
@@ -94,7 +94,8 @@ pub(super) async fn release(barrier: Transaction<'_>) -> bool {
     answers.iter().all(|answer| items(answer).is_some())
 }
 
-/// The joined replies of all partitions to a batch of one listing, which asks for their balances.
+/// Runs a *listing*, a command such as `KEYS` that reads every partition, and returns the merged reply.
+/// `batch` is that command, flagged to ask for the balances.
 pub(super) async fn run(job: &Job, class: &Class, op: Op, batch: &[u8]) -> Vec<u8> {
     let (mut attempts, batch) = (Attempts::new(job, class), Bytes::copy_from_slice(batch));
     loop {

@@ -1,7 +1,11 @@
 //! Gets the locks of a transaction in all its groups.
 //!
-//! It asks once and then waits in the groups' queues. Whatever takes longer than its patience, it waits for
-//! without any locks, so that it holds up nobody else.
+//! Each *try* is a transaction of its own, which asks all groups once and then waits in their lock queues.
+//! Within a try, the request to a group may be renewed as a new *attempt*. If a group does not answer in
+//! time, or a timed-out transaction holds a lock, the try is aborted. The commands then wait without any
+//! locks, so that they hold up nobody else.
+//!
+//! A *barrier* is a transaction that changes nothing, and excludes only other transactions.
 
 use super::Job;
 use super::runtime::{Answer, Round, Runtime, answer_of, integer, pause_after, to_all};
@@ -16,10 +20,12 @@ use quorate_resp::coordination::{FROZEN, Id, Message, Part, STUCK, Status, Verb,
 use quorate_resp::read;
 use std::time::Duration;
 
+/// The longest timeout after which other nodes may take a transaction over.
 const TIMEOUT_MAX: Duration = Duration::from_secs(4);
-/// The longer timeout of a barrier. If a barrier is taken over, its backup fails, and its replica may first
-/// have to catch up.
+/// The timeout of a barrier. It is longer than that of other transactions, because a backup fails if its
+/// barrier is taken over, and the replica that it reads may first have to catch up.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Commands fail if they have not got their locks within this time.
 const LOCK_WITHIN: Duration = Duration::from_secs(10);
 const CONTENDED: &str =
     "-TRYAGAIN other transactions kept the keys locked for 10 s; this attempt was not executed\r\n";
@@ -35,6 +41,8 @@ pub(super) struct Share {
 #[derive(Default)]
 pub(super) struct Request<'a> {
     pub shares: SortedMap<GroupId, Share>,
+    /// The command from which the transaction's steps are derived, or empty if it has no steps (see
+    /// `program`).
     pub program: &'a [u8],
     pub is_barrier: bool,
 }
@@ -72,7 +80,8 @@ pub(super) enum Commands {
 pub(super) struct Tries<'j> {
     pub job: &'j Job,
     begun: Instant,
-    /// It is kept across tries, so that commands which try again come before newer ones.
+    /// The log's time at the first try. The lower value gets a contested lock. It is kept across tries, so
+    /// that commands which try again come before newer ones.
     priority: u64,
     /// How often a group has been too slow, or another node has taken the transaction over.
     timeouts: u32,
@@ -88,6 +97,7 @@ impl<'j> Tries<'j> {
         self.job.runtime.now().since(self.begun)
     }
 
+    /// Whether the time for getting the locks has run out.
     pub fn is_over(&self) -> bool {
         LOCK_WITHIN <= self.waited()
     }
@@ -170,6 +180,7 @@ impl<'j> Tries<'j> {
         }
     }
 
+    /// The `Enqueue` message for each group, with its share of the transaction.
     fn first_round(&self, transaction: &Transaction<'_>, request: &Request<'_>, timeout: Duration) -> Round {
         let groups = &Vec::from_iter(transaction.groups.iter().flat_map(|group| group.0.to_le_bytes()));
         let (message, mut program) =

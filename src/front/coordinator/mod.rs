@@ -1,6 +1,9 @@
 //! [`Coordinator`]: runs one front end's commands across partitions. `docs/internals/groups.md#transactions` has the protocol.
 //!
-//! Each transaction is a future that sees only its [`Runtime`]: the time, and the replies of groups. So the simulator runs it unchanged.
+//! Each transaction is a future that sees only its [`Runtime`]: the time, and the replies of groups. So the
+//! simulator runs it unchanged. A *ticket* matches a group's answer with the batch that a future has sent. A
+//! *barrier* is a transaction that only keeps other transactions from running, for example while a backup
+//! reads every partition.
 
 mod batch;
 mod commands;
@@ -47,6 +50,7 @@ struct Job {
     runtime: Arc<Runtime>,
     /// The front end's number for the batch; `None` for a call from another thread.
     number: Option<u64>,
+    /// Whether `delay` has been called.
     is_delayed: AtomicBool,
 }
 
@@ -66,9 +70,11 @@ impl Job {
     }
 }
 
+/// A batch that waits to begin, or is running.
 struct Entry {
     job: Arc<Job>,
     target: Target,
+    /// Receives the outcome of a call from another thread.
     callback: Option<Callback>,
     /// The keys of a single command. Waiting here for an earlier one costs less than waiting in the groups.
     keys: Locks,
@@ -183,7 +189,9 @@ impl Coordinator {
         (std::mem::take(&mut state.outbox), std::mem::take(&mut state.outcomes))
     }
 
-    /// Batches never share a connection, so they need no order. The barriers of backups take turns.
+    /// Whether the entry at `at` may start. `Batched` entries never share a connection, so they need no
+    /// order. Barriers run one at a time. A `Single` command waits for earlier ones on the same keys, and for
+    /// `RUNNING_MAX`.
     fn may_begin(&self, at: usize) -> bool {
         let Entry { target, keys, .. } = &self.entries[at];
         let is_ahead = |other: &&Entry| {

@@ -30,8 +30,11 @@ const SCRIPT_BYTES_MAX: usize = 256 * MIB;
 pub(super) struct Program<'a> {
     pub transaction: &'a Transaction<'a>,
     pub class: &'a Class,
+    /// The `SCOPE` command with the user's access rules that precedes each step, or empty.
     pub scope: &'a [u8],
+    /// The lowest group with a key. It records the reply of a `ONCE`, and runs the steps without keys.
     home: GroupId,
+    /// The number of steps so far.
     steps: u32,
     /// Whether the groups leave the writes of the next step to the commit.
     is_tentative: bool,
@@ -145,7 +148,8 @@ impl Program<'_> {
         self.round(verb, &[], &bodies).await
     }
 
-    /// Runs commands that can be split in one round, and returns the reply to each.
+    /// Runs, in one round, commands whose partitions do not depend on each other, and returns the reply to
+    /// each.
     pub async fn together(&mut self, verb: Verb, commands: &[u8]) -> Option<Vec<Vec<u8>>> {
         let mut atomic = Atomic::new(self.class, commands, Some(self.home));
         atomic.is_shared = true;
@@ -174,7 +178,8 @@ impl Program<'_> {
         Some(replies)
     }
 
-    /// Runs a script, restarting it in the partition of each of its calls in turn.
+    /// Runs a script. When the script calls a command of another partition, it is suspended, and then runs
+    /// again from its start in that partition, with the `history` of its earlier calls' replies.
     async fn script(&mut self, command: &Command<'_>) -> Option<Vec<u8>> {
         let (mut group, body) =
             (reach(self.class, command)?.0, [self.scope, &split::steps_of(command)].concat());

@@ -37,6 +37,8 @@ fn take_listed<'a>(items: &mut &'a [u8]) -> Option<Listed<'a>> {
     })
 }
 
+/// The last progress of a part, since when it has been unchanged, and whether this node has tried to recover
+/// it.
 #[derive(Clone, Copy)]
 struct Seen {
     progress: i64,
@@ -72,8 +74,9 @@ pub(super) async fn watch(runtime: Arc<Runtime>) {
                 if runtime.state().owned.contains(&id) || running.iter().any(|(other, _)| *other == id) {
                     part.since = now;
                 } else if timeout <= now.since(part.since) && running.len() < RECOVERIES_MAX {
-                    // Every replica sees the same parts, so followers recover only one at a time. A silent
-                    // group may be overloaded, so it gets one repeated recovery at a time.
+                    // Every replica sees the same parts, so a follower recovers only one part of a group at a
+                    // time. A silent group may be overloaded, so it gets only one repeated recovery at a
+                    // time.
                     let groups = decode_groups(groups);
                     let must_wait = |asked: &GroupId| {
                         (is_follower && *asked == group)

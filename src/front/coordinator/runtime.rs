@@ -20,7 +20,8 @@ use std::time::Duration;
 
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 const CHUNKS_PER_BATCH: usize = 16;
-/// Copying a longer batch costs more than another log entry.
+/// Waiting `Forget` messages are put in front of another batch only up to this size, because copying a longer
+/// batch costs more than another log entry.
 const SHARED_BYTES_MAX: usize = 64 << 10;
 
 /// A batch for each of some groups.
@@ -34,6 +35,7 @@ pub(crate) struct Ticket(u64, usize);
 
 pub(super) struct Runtime {
     routes: Latest<Routes>,
+    /// Tells the front end that the coordinator has work.
     pub signal: Arc<Signal>,
     /// Only the coordinator's thread uses it. The lock makes the futures `Send`.
     state: Mutex<State>,
@@ -52,7 +54,9 @@ pub(super) struct State {
     pub now: Instant,
     /// The earliest time at which a sleeping future must be polled.
     pub wake_at: Option<Instant>,
+    /// The prefix of this coordinator's transaction ids.
     pub name: [u8; COORDINATOR_BYTES],
+    /// The counter from which transaction ids and rounds get their numbers.
     numbered: u64,
     /// The last log time that a group has reported. It orders transactions fairly, whatever the nodes' clocks
     /// say.
@@ -65,6 +69,7 @@ pub(super) struct State {
     pub silent: Vec<GroupId>,
     /// The `Forget` messages that wait for another message to their group, and since when.
     pub forgets: SortedMap<GroupId, (Instant, Vec<u8>)>,
+    /// New background tasks, which the coordinator takes over.
     pub spawned: Vec<Task<'static, ()>>,
     /// The transactions that should poll a group, because that group has reported a change.
     pub news: Vec<(Id, GroupId)>,
@@ -127,6 +132,7 @@ impl Runtime {
     pub fn routes(&self) -> Arc<Routes> {
         self.routes.latest()
     }
+    /// The function that runs a search over several partitions, if the node has set one.
     pub fn scatter(&self) -> Option<Scatter> {
         self.routes().front_ends.transactions().scatter.get().copied()
     }
@@ -215,6 +221,7 @@ impl Runtime {
         results.into_iter().map(answer_of).collect()
     }
 
+    /// Puts each group's waiting `Forget` messages in front of its batch.
     fn with_forgets(&self, mut round: Round) -> Round {
         let forgets = &mut self.state().forgets;
         for (group, batch) in &mut round {
@@ -228,6 +235,7 @@ impl Runtime {
         round
     }
 
+    /// Records for each group whether it has failed to answer.
     pub fn note_silence(&self, groups: impl Iterator<Item = (GroupId, bool)>) {
         let silent = &mut self.state().silent;
         for (group, is_silent) in groups {

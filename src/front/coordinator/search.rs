@@ -24,6 +24,7 @@ const OVERLOAD_MAX: Duration = Duration::from_secs(5);
 
 type Results = Vec<Result<Bytes, Failure>>;
 
+/// Runs the rounds outside a transaction.
 struct Direct<'a> {
     runtime: &'a Runtime,
     mode: ReadMode,
@@ -79,6 +80,7 @@ impl Partitions for Direct<'_> {
     }
 }
 
+/// Sets the flag that makes a group add its balance (see `listing`) to its reply.
 fn asking_for_balance(batch: &[u8]) -> Vec<u8> {
     let flagged = |Scoped { scope, frame: read, .. }| {
         [scope, &frame(read.opcode, read.flags | FLAG_BALANCE, &Vec::from_iter(read.args()))].concat()
@@ -100,7 +102,8 @@ impl Partitions for Steps<'_, '_> {
     }
 }
 
-/// The front end has appended the client's read mode to the command.
+/// Runs a search command, and repeats it if it may have seen half of a transaction. The front end has
+/// appended the client's read mode to the command.
 pub(super) async fn run(
     job: &Job,
     class: &Class,

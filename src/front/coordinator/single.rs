@@ -1,4 +1,5 @@
-//! Runs a batch of one command, which may need several rounds under its locks, and the barrier of a backup.
+//! Runs a batch of one command across partitions, which may need several rounds under its locks. It also runs
+//! the *barrier* of a backup: a read in every partition while no transaction is partly applied.
 
 use super::batch::{self, push_reply};
 use super::locking::{Request, Tries};
@@ -50,6 +51,8 @@ pub(super) async fn run(job: &Job, class: &Class, batch: &[u8]) -> Outcome {
     Outcome::Replies(bytes.into(), ends)
 }
 
+/// Runs a command as a program of numbered steps (see `program`): gets its locks, runs the steps and commits.
+/// It tries again if the transaction was aborted before anything ran.
 async fn run_program(job: &Job, class: &Class, (program, command): (&[u8], &Command<'_>)) -> Vec<u8> {
     let mut shares = Atomic::of(class, command).shares;
     shares.values_mut().for_each(|share| share.commands = Vec::new());

@@ -1,6 +1,10 @@
 //! Splits commands by partition, and merges the replies. [`Atomic`] makes one `EXEC` for each group.
 //!
-//! In a batch for the coordinator, the first argument of `WATCH` and `EXEC` has one frame for each watched group: `[group u32] [ticket] [locks]`.
+//! A *step* is one command of a transaction, and a *piece* is the part of a step that one group runs. All
+//! pieces for a group are its *share*. A *ticket* identifies a connection's watch in a group.
+//!
+//! In a batch for the coordinator, the first argument of `WATCH` and `EXEC` has one frame for each watched
+//! group: `[group u32] [ticket] [locks]`.
 
 use super::locking::Share;
 use super::runtime::integer;
@@ -37,7 +41,7 @@ pub(crate) fn is_separable(op: Op) -> bool {
     matches!(op, Mset | Mget | JsonMget | Del | Unlink | Exists | Touch | Xread | Watch)
 }
 
-/// Whether a step of a transaction takes rounds of its own.
+/// Whether a step spans groups whose pieces depend on each other, so that it takes rounds of its own.
 pub(super) fn is_dependent(class: &Class, step: &Frame<'_>) -> bool {
     step.command().is_some_and(|command| {
         !is_separable(command.op) && reach(class, &command).is_some_and(|(_, spans)| spans)
@@ -131,7 +135,8 @@ pub(super) struct Atomic<'a> {
     tickets: Vec<(GroupId, &'a [u8])>,
     /// For each step, the groups of its pieces.
     merges: Vec<(Merge, Vec<GroupId>)>,
-    /// Whether the steps write and span several groups, so that no group may stop its share alone.
+    /// Whether the steps write and span several groups. A group must then not undo its share by itself when
+    /// it meets a limit.
     pub is_shared: bool,
 }
 

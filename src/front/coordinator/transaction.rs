@@ -36,7 +36,8 @@ pub(super) struct Transaction<'l> {
 }
 
 pub(super) enum Verdict {
-    /// The transaction is committed. This holds its program if steps may be left.
+    /// The transaction is committed. If steps may be left to run, this holds the command from which they are
+    /// derived (its program).
     Committed(Bytes),
     /// The transaction is aborted, or else it has committed everywhere and was forgotten.
     Aborted,
@@ -47,6 +48,7 @@ pub(super) fn status(answer: &Answer) -> Result<Status, Failure> {
     answer.as_ref().map(|(status, _)| *status).map_err(|why| *why)
 }
 
+/// Whether it is unknown if the message has taken effect.
 pub(super) fn is_uncertain(answer: &Answer) -> bool {
     matches!(answer, Err(Failure::Indeterminate | Failure::Unverified))
 }

@@ -79,9 +79,10 @@ enum Owner {
 
 #[derive(Default)]
 struct Gate {
-    /// Each connection's commands are ordered as `parked`, `returned`, `held`. A parked connection has no
-    /// command in flight.
+    /// The commands of the connections that wait for a lock. Each connection's commands are ordered as
+    /// `parked`, `returned`, `held`. A parked connection has no command in flight.
     parked: Vec<Request>,
+    /// The batches that the store has rejected, and that wait for the answer to a `Resume`.
     returned: Vec<Request>,
     /// The batches that arrived while the gate was closed.
     held: Vec<Request>,
@@ -338,6 +339,9 @@ impl Gates {
         gate
     }
 
+    /// Acts on the answer to a question. After a `Resume`, or a `Probe` that has freed a connection, it
+    /// resubmits the commands that need not wait. After any other `Probe` it opens the gate, and after a
+    /// `Release` it removes the gate. If further batches were rejected meanwhile, it asks again at once.
     fn follow(
         &mut self,
         group: GroupId,
@@ -350,8 +354,8 @@ impl Gates {
         let mut blocked = gate.blocked(items);
         let pause = pause_after(now.since(gate.since(now)));
         if question != Question::Resume {
-            // Only at a `Resume` have all of a connection's reads returned, so only then can it begin to
-            // wait.
+            // A connection can begin to wait only at a `Resume`, because only then have all its reads
+            // returned.
             blocked.retain(|owner| gate.waiting.contains(owner));
         }
         let is_unchanged = !blocked.is_empty() && blocked.len() == gate.waiting.len();
@@ -392,6 +396,7 @@ impl Gates {
         self.ready.push_back(ask(group, gate, question, now));
     }
 
+    /// Fails all commands of a gate whose question has failed.
     fn fail(&mut self, gate: Gate, why: Failure) {
         // The question may have taken effect, but these commands have not.
         let why =

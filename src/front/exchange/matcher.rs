@@ -150,6 +150,8 @@ impl Matcher {
         count
     }
 
+    /// Registers a batch of a class with partitions. A read goes straight back to the gate if an earlier read
+    /// has met a lock.
     fn open_in_partition(&mut self, key: Key, open: Open) {
         let (group, kind, _) = key;
         if let Requester::Gate(_, question @ (Question::Resume | Question::Release)) = open.requester {
@@ -340,7 +342,7 @@ impl Matcher {
     }
 }
 
-/// Whether a read must not be answered from an earlier state than a read before it.
+/// Whether this is a read that must not overtake an earlier read which has met a lock.
 fn must_follow(open: &Open) -> bool {
     open.copy.as_ref().is_some_and(|read| is_ordered(read, &open.requester))
 }

@@ -1,4 +1,5 @@
-//! The exchange carries batches from any front end to the shard that hosts their group, and carries the answers back.
+//! The exchange carries batches from any front end to the shard that hosts their group, and carries the
+//! answers back.
 //!
 //! ```text
 //!  front end                                    shard
@@ -7,15 +8,18 @@
 //!  order    <- Collector  <---- results ------- Matcher <-------+---------+
 //! ```
 //!
-//! A front end numbers its batches over all groups, but a replica needs consecutive numbers within each group. The [`Submitter`] of the
-//! group's shard renumbers each batch and tells its [`Matcher`] who sent it. The matcher verifies the answer and returns it under the
-//! original number. Every command gets exactly one answer.
+//! A front end numbers its batches over all groups, but a replica needs consecutive numbers within each
+//! group. The [`Submitter`] of the group's shard renumbers each batch and tells its [`Matcher`] who sent it.
+//! The matcher verifies the answer and returns it under the original number. Every command gets exactly one
+//! answer. A batch that meets a transaction's lock waits in its group's *gate*, and is submitted again.
 //!
-//! Where each shard has one front end, its submitter and its matcher run inside that front end. With more front ends they are agents of
-//! their own, on the threads of the replica and of the store, so that no batch waits for another front end's thread.
+//! Where each shard has one front end, its submitter and its matcher run inside that front end. With more
+//! front ends they are agents of their own, on the threads of the replica and of the store, so that no batch
+//! waits for another front end's thread.
 //!
-//! Each pair of a front end and a shard has its own single-producer rings. Nothing waits for a full ring: values queue in front of it,
-//! and collectors always empty their rings, so a cycle cannot deadlock.
+//! Each pair of a front end and a shard has its own single-producer rings, and a *doorbell* wakes a ring's
+//! reader. Nothing waits for a full ring: values queue in front of it, and collectors always empty their
+//! rings, so a cycle cannot deadlock.
 
 mod agents;
 mod collector;
@@ -58,6 +62,8 @@ struct Request {
     requester: Requester,
 }
 
+/// Who gets a batch's answer: clients, a front end's coordinator, a caller on another thread, or a gate that
+/// has asked its group a question.
 enum Requester {
     /// The clients of a front end. If `is_part`, the batch has only some connections' commands from the batch
     /// with this number.
@@ -89,6 +95,7 @@ struct Open {
     verification: Option<Verification>,
     /// A copy of the batch for resubmission, if its group may reject it because of a transaction's lock.
     copy: Option<Box<Demand>>,
+    /// When the store produced the replies to a write batch.
     made: Option<Instant>,
 }
 
@@ -231,7 +238,8 @@ impl Exchange {
 
 type Mesh = (Vec<Ends<Request, Response>>, Vec<Ends<Response, Request>>);
 
-/// The ends of each front end, and of each shard.
+/// Creates the rings between all front ends and shards, and returns the ends of each front end and of each
+/// shard. `is_apart` says that the shards do not run inside the front ends.
 fn mesh(
     capacity: usize,
     front_ends: &[Arc<dyn Doorbell>],

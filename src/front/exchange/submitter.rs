@@ -21,17 +21,20 @@ const TURN_INPUTS_MAX: usize = 4096;
 pub struct Submitter {
     shard: u8,
     latest: Latest<Routes>,
+    /// The version of `latest` that `routes` has.
     seen: u64,
     routes: Arc<Routes>,
     /// From the front ends on other threads.
     requests: Vec<Consumer<Request>>,
     calls: Receiver<Call>,
     notices: RingSender<Notice>,
+    /// Tracks which group the replica's ring has selected, so that a group is named only when it changes.
     selection: Selection,
     /// The last write number and read number of each group that has been used, and whether its class has partitions.
     numbers: SortedMap<GroupId, ([u64; 2], bool)>,
     /// Whether any of those classes has partitions.
     has_partitions: bool,
+    /// Holds the commands that wait for the locks of a transaction.
     gates: Gates,
     /// The source that is served next. The order is each ring, the front end that the submitter runs in, and
     /// then the calls.
@@ -71,6 +74,7 @@ impl Submitter {
         !self.requests.is_empty() || 1 < self.routes.groups.len()
     }
 
+    /// Whether notices wait for space in the matcher's ring.
     pub(super) fn is_blocked(&self) -> bool {
         0 < self.notices.queue.waiting()
     }
@@ -172,7 +176,8 @@ impl Submitter {
         if !self.routes.groups.contains_key(&request.group) {
             self.follow_routes();
         }
-        // New routes can use up the space that was there, and a batch must not overtake its notice.
+        // Refuse the batch if following new routes has used up the space in the rings, because a batch must
+        // not overtake its notice.
         let group = request.group;
         if !self.selection.has_space(replica, group) || !self.notices.queue.has_space() {
             self.refuse(request.requester);

@@ -41,6 +41,7 @@ pub struct ClientAgent {
     core: Core,
     ports: Ports,
     answers_waiting: VecDeque<Answer>,
+    /// The number of outgoing messages that did not fit their ring.
     dropped: u64,
     /// When the ring of answers was last found full, if answers still wait.
     blocked_at: Option<Instant>,
@@ -99,6 +100,7 @@ impl ClientAgent {
         }
     }
 
+    /// Moves the core's messages and answers into their rings, and returns their number.
     fn hand_over(&mut self) -> usize {
         let mut count = 0;
         for outgoing in self.core.outgoing.drain(..) {

@@ -67,10 +67,10 @@ const FAST_READS: u8 = 2;
 
 /// How often the members are asked for certificates of newer epochs.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// The interval instead while a request has been unanswered for this long, because the silent replicas may no
+/// Replaces `ASK_EVERY` while a request has been unanswered for this long, because the silent replicas may no
 /// longer be members.
 const ASK_OPEN: Duration = Duration::from_millis(100);
-/// The interval instead while replies name a later epoch. It is not zero, because a Byzantine replica may
+/// Replaces `ASK_EVERY` while replies name a later epoch. It is not zero, because a Byzantine replica may
 /// always claim one.
 const ASK_PAUSE: Duration = Duration::from_millis(20);
 
@@ -85,7 +85,8 @@ const BROADCAST_EVERY: Duration = Duration::from_millis(200);
 
 /// How often `BODY_PAUSE` may double.
 const DOUBLINGS_MAX: u32 = 3;
-/// An arriving reply adds at most this many times `answer_within`, because a Byzantine replica could send one for ever.
+/// A long reply that keeps arriving extends a request's time limit by at most this many times
+/// `answer_within`, because a Byzantine replica could keep sending for ever.
 const EXTENSIONS_MAX: u32 = 7;
 
 /// How a batch proves to replicas that this client made it.
@@ -131,6 +132,7 @@ enum Asked {
 struct Pending {
     asked: Asked,
     body: Body,
+    /// An upper bound of the bytes that the batch adds to the store.
     growth: u64,
     submitted: Instant,
     /// What `Core::extend` has added to its time limit.
@@ -142,6 +144,7 @@ struct Pending {
     attempts: u32,
     /// How long after `sent` the attempt times out.
     timeout: Duration,
+    /// The digest of each replica's reply.
     tally: Tally,
     /// The reply bodies received, one for each digest.
     replies: Vec<Body>,
@@ -218,6 +221,7 @@ impl Pending {
 /// The requests of one lane.
 #[derive(Debug, Default)]
 struct Pipeline {
+    /// The last sequence number that was used.
     last: u64,
     open: SortedMap<u64, Pending>,
 }
@@ -274,6 +278,7 @@ pub struct Core {
     primary: NodeId,
     /// From this time on, the next batch is broadcast.
     broadcast_at: Instant,
+    /// Chooses the times of broadcasts.
     dice: Prng,
     counters: Counters,
     /// The messages to send, in order.
@@ -344,7 +349,7 @@ impl Core {
     pub fn counters(&self) -> Counters {
         self.counters
     }
-    /// The epoch certificates that this client knows.
+    /// The chain of epoch certificates that this client knows.
     pub fn lineage(&self) -> &CertificateChain {
         &self.chain
     }
@@ -515,7 +520,8 @@ impl Core {
         boot == self.settings.boot && self.members.contains(&from)
     }
 
-    /// A part of a long reply has arrived. The writes get more time, and do not yet ask every replica for a copy.
+    /// Call this when a part of a long reply has arrived. It extends the time limits of the writes, and
+    /// postpones asking every replica for the full reply.
     #[doc(hidden)]
     pub fn extend(&mut self, now: Instant) {
         for pending in self.writes.open.values_mut() {
@@ -708,7 +714,8 @@ impl Core {
     fn flush(&mut self, now: Instant) {
         let Settings { group, me, boot, auth, .. } = self.settings;
         let (timeout, awaited) = (self.ordered.silence(), self.awaited());
-        // Without a primary to monitor, a batch that goes to all could only overtake its predecessors.
+        // A leaderless protocol has no primary to monitor, so a first attempt is not broadcast. That could
+        // only make it overtake its predecessors.
         let has_primary = !self.is_leaderless();
         for (number, pipeline) in [(WRITES, &mut self.writes), (ORDERED_READS, &mut self.ordered_reads)] {
             let Some(min_pending) = pipeline.open.keys().next().copied() else { continue };

@@ -1,7 +1,8 @@
-//! [`Merge`]: joins the replies to the parts of a command that spans groups (`span`).
+//! [`Merge`]: joins the replies to a command that spans groups. `session::span` splits such a command into *parts*, one for each group.
 //!
-//! The joined replies are integers, arrays, and `+OK`, whose headers are the same in RESP2 and RESP3. Their elements are copied as each
-//! group wrote them. Other nodes write the replies of groups that this node is not a member of, so nothing here trusts their form.
+//! The joined replies are integers, arrays, and `+OK`, whose headers are the same in RESP2 and RESP3. Their
+//! elements are copied as each group wrote them. Other nodes write the replies of groups that this node is
+//! not a member of, so nothing here trusts their form.
 
 use super::order::failure_text;
 use super::scan::{self, Step};
@@ -26,13 +27,15 @@ pub(crate) struct End {
     pub layout: Layout,
     /// Why the remaining parts were not submitted.
     pub error: Option<Cow<'static, str>>,
+    /// The client wants no reply (`CLIENT REPLY`).
     pub is_silent: bool,
 }
 
+/// How the parts' replies are arranged in the whole reply. `Plain` concatenates or sums them.
 #[derive(Debug)]
 pub(crate) enum Layout {
     Plain,
-    /// Groups that are down were not asked.
+    /// Like `Plain`, but groups that are down were not asked.
     Partial,
     /// For each key, in the order of the parts, its position in the command.
     Positions(Vec<u32>),
@@ -46,9 +49,11 @@ pub(crate) enum Layout {
 #[derive(Debug)]
 pub(crate) struct Merge {
     op: Op,
+    /// If false, the reply may leave out groups that are unavailable.
     needs_every_group: bool,
+    /// Whether any group has replied to a part.
     has_answer: bool,
-    /// Group 1 has replied that it holds no keys.
+    /// Group 1 has replied `KEYS_MOVED`: a resize has moved all its keys to other groups.
     is_first_empty: bool,
     /// Why a group was left out.
     missed: Option<Failure>,
@@ -66,8 +71,9 @@ pub(crate) struct Merge {
     is_uncertain: bool,
     /// Whether further parts are useless, because one has failed or has decided the answer.
     is_decided: bool,
-    /// The sum of the balances that the parts have reported. It reveals a listing that saw half of a
-    /// transaction (`coordinator::listing`).
+    /// The sum of the groups' *balances*, which come with the replies. Each transaction across partitions
+    /// adds amounts that sum to zero to the balances of its groups. So a sum other than zero shows that the
+    /// command saw half of a transaction (`coordinator::listing`).
     pub balance: u64,
 }
 
@@ -107,7 +113,8 @@ impl Merge {
         skips
     }
 
-    /// Takes the reply to the next part. `others` is the number of bytes that the other merges of this shard hold.
+    /// Adds the reply to the next part. `is_uncertain` means that the part failed but may have taken effect.
+    /// `others` is the number of bytes that the other merges of this shard hold.
     pub fn add(&mut self, mut reply: &[u8], is_uncertain: bool, others: usize) {
         self.balance = self.balance.wrapping_add(balance::take(&mut reply).unwrap_or(0));
         if reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(KEYS_MOVED.as_bytes()))
@@ -150,6 +157,7 @@ impl Merge {
         }
     }
 
+    /// Adds a successful reply to a part of a read. Returns `None` if it is malformed.
     fn append(&mut self, mut reply: &[u8]) -> Option<()> {
         match self.op {
             Op::Randomkey => {
@@ -157,7 +165,8 @@ impl Merge {
                 self.bytes = reply.to_vec();
             }
             Op::Mget | Op::Keys | Op::FtList | Op::FtAliaslist => self.append_array(reply)?,
-            // The read that confirms the routes.
+            // This is the reply to the extra read from group 1 that checks this node's catalog
+            // (`Step::confirms`).
             Op::Scan if reply.starts_with(b":") => {}
             Op::Scan => {
                 reply = reply.strip_prefix(b"*2\r\n")?;
@@ -235,6 +244,8 @@ impl Merge {
         reply
     }
 
+    /// The cursor that `SCAN` returns. `has_new_routes` means that the catalog has changed since `step` was
+    /// planned.
     fn cursor(&self, step: &Step, has_new_routes: bool) -> u64 {
         match step.groups.get(self.done) {
             Some(group) if *group == step.from || !has_new_routes => scan::cursor(*group, self.within),

@@ -1,4 +1,4 @@
-//! [`Outbox`]: the replies of one connection that are made and not yet handed to the kernel.
+//! [`Outbox`]: the encoded replies of one connection that are not yet handed to the kernel.
 
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -13,21 +13,23 @@ const PARTS_MAX: usize = 512;
 /// granularity at which a slow reader is distinguished from one that does not read.
 pub(crate) const SEND_BYTES_MAX: usize = 1 << 20;
 
-/// Replies that are made and not handed to the kernel.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     /// A *gap* is the place of a large value that is still being fetched (`stream`). For each gap, this has
     /// the bytes to send before the rest of its value. `parts` follow the last gap.
     gaps: VecDeque<VecDeque<Bytes>>,
+    /// The buffers to send after all gaps.
     parts: VecDeque<Bytes>,
     /// The vector of the last send, kept for its capacity.
     spare: Vec<Bytes>,
-    /// Bytes that are sent after `parts`.
+    /// Short replies, copied into one buffer. They are sent after `parts`.
     small: Vec<u8>,
+    /// All unsent bytes here, plus the weights of the open gaps.
     pub bytes: u64,
 }
 
 impl Outbox {
+    /// Appends the replies `whole[start..end]`. `whole` has the replies of a whole batch.
     pub fn push(&mut self, whole: &Bytes, start: usize, end: usize) {
         // A slice keeps the whole buffer in memory, which must not be much larger than the bytes that count
         // as unsent.

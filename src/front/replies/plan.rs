@@ -56,7 +56,7 @@ pub enum Plan {
     Internal(InternalPlan),
 }
 
-/// The position of an internal command in its batch, and its purpose.
+/// An internal command, which the front end has generated: its position in its batch, and its purpose.
 #[derive(Clone, Copy, Debug)]
 pub struct InternalPlan {
     pub(crate) kind: Kind,
@@ -64,20 +64,22 @@ pub struct InternalPlan {
     pub(crate) purpose: Purpose,
 }
 
+/// Why the front end has generated a command. Only `Chunk` counts as a command of the connection
+/// (`Flow::answered`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// A chunk of an upload. It counts as a command of the connection.
+    /// A chunk of an upload, that is, of a command that is too large for one log entry.
     Chunk,
-    /// `Fetch` and `Hold` read and retain a large value for `stream`. They do not count as commands of the
-    /// connection.
+    /// `Fetch` reads a part of a large value for `stream`. `Hold` keeps that value's chunks from being freed.
     Fetch,
     Hold,
-    /// Tells the other nodes that a blocked client still waits or has given up. It does not count either.
+    /// Tells the other nodes that a blocked client still waits or has given up.
     Notice,
-    /// Tells a cache which keys a stale read has used. It does not count.
+    /// Tells a group that evicts keys which keys a stale read has used.
     Use,
-    /// `Awaited` and `Overtaking` are the questions of `contention`. They do not count either, and their
-    /// replies go to `Settled::peeked`.
+    /// `Awaited` asks a group on which keys clients are blocked. `Overtaking` asks whether the next command
+    /// takes an element that a blocked client could have had. The replies go to `Settled::peeked`, for
+    /// `session::contention`.
     Awaited,
     Overtaking,
 }
@@ -87,6 +89,7 @@ pub(crate) enum Purpose {
 #[derive(Debug)]
 pub struct SpanPlan(pub(crate) Boundary);
 
+/// `Begin` and `End` enclose the parts of a command that spans groups.
 #[derive(Debug)]
 pub(crate) enum Boundary {
     Begin {
@@ -94,16 +97,17 @@ pub(crate) enum Boundary {
         needs_every_group: bool,
     },
     End(Box<End>),
-    /// The next range is a probe that `blocking` sends for a blocked command. Its reply can reach the client
-    /// only if it is an attempt, that is, the command itself.
+    /// The next range is a *probe*: a command that `blocking` sends to check on a blocked command. Its reply
+    /// can reach the client only if it is an *attempt*, that is, the blocked command itself.
     Probe {
         is_attempt: bool,
     },
-    /// The next range changes users, in the write batch with this number. Its reply waits until all leases on the old users have ended.
+    /// The next range changes users, in the write batch with this number. Its reply waits until the other
+    /// nodes' leases on their copies of the users have expired.
     Delay(u64),
     /// Later replies wait until the counter has reached the value.
     Until(SharedCounter, u64),
-    /// The first command of the next range publishes.
+    /// The first command of the next range publishes messages. These subscriber counts go into its reply.
     Receivers(Box<Receivers>),
 }
 
@@ -155,7 +159,7 @@ pub struct Flow {
     gone: AtomicBool,
     /// Both agents run on one thread, so nobody waits for these locks. Only large commands and replies take them.
     streams: Mutex<Streams>,
-    /// The first error for a chunk, and `answered` before that chunk.
+    /// The first error for a chunk of an upload, and the value of `answered` before that chunk.
     chunk_error: Mutex<Option<(u64, ChunkError)>>,
     /// The outcome of the last probe, if the client does not get it. It is set before `answered` covers the
     /// probe.
@@ -168,7 +172,7 @@ impl Flow {
     pub(crate) fn answered(&self) -> u64 {
         self.answered.load(Ordering::Acquire)
     }
-    /// Bytes that are made and not yet sent.
+    /// Bytes of replies that are encoded and not yet sent.
     pub(crate) fn unsent(&self) -> u64 {
         self.unsent.load(Ordering::Relaxed)
     }
@@ -185,21 +189,25 @@ impl Flow {
         self.gone.load(Ordering::Acquire)
     }
 
-    /// `answered` after the last command that got an error although it may take effect; 0 if there was none. Set before `answered`.
+    /// The value of `answered` after the last command that got an error although it may take effect; 0 if
+    /// there was none. Set before `answered`.
     pub(crate) fn last_uncertain(&self) -> u64 {
         self.last_uncertain.load(Ordering::Relaxed)
     }
     pub(crate) fn set_last_uncertain(&self, count: u64) {
         self.last_uncertain.store(count, Ordering::Relaxed);
     }
-    /// `answered` after the last part that made the further parts of its command useless; 0 if there was none.
+    /// The value of `answered` after the last part that decided the reply of a command that spans groups, so
+    /// that no further parts are needed; 0 if there was none.
     pub(crate) fn last_decisive(&self) -> u64 {
         self.last_decisive.load(Ordering::Relaxed)
     }
     pub(crate) fn set_last_decisive(&self, count: u64) {
         self.last_decisive.store(count, Ordering::Relaxed);
     }
-    /// The sum of the balances in the answered parts of the last command that spans groups. Set before `answered`.
+    /// The sum of the groups' balances (`Merge::balance`) in the answered parts of the last command that
+    /// spans groups. If it ends up other than zero, the command saw half of a transaction. Set before
+    /// `answered`.
     pub(crate) fn balance(&self) -> u64 {
         self.balance.load(Ordering::Relaxed)
     }
@@ -246,7 +254,7 @@ pub struct Settled {
     pub writes: SharedCounter,
     /// Every read batch up to this id is answered.
     pub reads: SharedCounter,
-    /// Bytes that are made and not yet sent, of all connections.
+    /// Bytes of replies that are encoded and not yet sent, of all connections.
     pub unsent: SharedCounter,
     /// How many connections have broken (`Flow::is_broken`) since the start.
     pub broken: SharedCounter,
@@ -258,7 +266,8 @@ pub struct Settled {
     pub(crate) early: Arc<Mailbox<(Kind, u64)>>,
     /// The connections that have large values to be fetched. The open connections bound its length.
     pub(crate) streaming: Arc<Mailbox<u32>>,
-    /// The replies for `contention`. The commands in flight bound its length.
+    /// The replies to `Purpose::Awaited` and `Purpose::Overtaking` commands. The commands in flight bound its
+    /// length.
     pub(crate) peeked: Arc<Mailbox<(Purpose, Bytes)>>,
 }
 

@@ -1,15 +1,17 @@
 //! [`Receivers`]: the numbers of subscribers that a front end puts into the replies of `PUBLISH` and `SPUBLISH`.
 //!
-//! The store replies 0, so no count enters the log, the record of a `ONCE`, or the replies that replicas compare and keep.
+//! The store always replies 0, because the count differs between nodes. So no count enters the log, the saved
+//! reply of a `ONCE` command, or the replies that replicas compare and keep.
 
 use quorate_resp::read;
 
 const ZERO: &[u8] = b":0\r\n";
 
+/// The count for a single command, or the counts for a transaction.
 #[derive(Debug)]
 pub(crate) enum Receivers {
     Command(usize),
-    /// The positions of some steps of a transaction, in ascending order, and their counts.
+    /// For each command of a transaction that publishes, in ascending order: its position and its count.
     Steps(Vec<(usize, usize)>),
 }
 

@@ -1,11 +1,13 @@
 //! Chooses the groups that `KEYS` and `SCAN` visit, and defines the cursor of `SCAN`.
 //!
-//! A scan visits the groups by rising id. The upper half of a cursor is the group's id minus one, and the lower half is that group's own
-//! cursor. So the cursors of group 1 are the store's, and a cursor means the same on every node. Ids are never reused, and a resize moves
-//! keys only to higher ones, so no key gets behind the cursor.
+//! A scan visits the groups by rising id. The upper half of a cursor is the group's id minus one, and the
+//! lower half is that group's own cursor. So the cursors of group 1 are the store's, and a cursor means the
+//! same on every node. Ids are never reused, and a resize moves keys only to higher ones, so no key gets
+//! behind the cursor.
 //!
-//! This node's catalog may lag. Before a scan ends, or passes a group that is not active here, it therefore reads from group 1, which orders
-//! the catalog. If the routes have changed by then, the scan repeats the step (`span`).
+//! A *step* is one call of `SCAN`. The *routes* are this node's copy of the catalog, which may lag. Before a
+//! scan ends, or passes a group that is not active here, it therefore reads from group 1, which holds the
+//! catalog. If the routes have changed by then, the scan repeats the step (`span`).
 
 use crate::arguments::Args;
 use crate::shared::routes::Routes;
@@ -28,7 +30,8 @@ fn parse_cursor(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok().filter(|text| !text.starts_with('+'))?.parse().ok()
 }
 
-/// Whether group 1 can answer a `SCAN` as the client sent it. That includes an invalid cursor, for which the store has the error.
+/// Whether group 1 can answer a `SCAN` as the client sent it. That includes an invalid cursor, for which the
+/// store has the error. `is_queued` means that the command is inside `MULTI`.
 pub(crate) fn is_for_group_one(routes: &Routes, cursor: &[u8], is_queued: bool) -> bool {
     let is_single = routes.groups.len() == 1;
     match parse_cursor(cursor) {
@@ -75,7 +78,7 @@ pub(crate) struct Step {
     pub after: u64,
     /// The cursor with which to go on if the routes change during the step.
     pub again: u64,
-    /// Whether group 1 must confirm the routes.
+    /// Whether the step includes an extra read from group 1, to check that this node's routes are current.
     pub confirms: bool,
 }
 

@@ -1,9 +1,10 @@
 //! Sends large values to clients, with bounded memory.
 //!
-//! The store replies with a reference to a large value (`resp::blob`). `Reply` leaves a gap for it in the
-//! connection's outbox and lists it in [`Streams`]. `Take` fetches the first gap's bytes, a part at a time
-//! and as fast as the client reads. A fetch is an ordinary batch, so it works for any group, and is verified
-//! like any reply. Chunks never change, so the client gets one version of the value.
+//! The store keeps a large value in chunks, and replies with a reference to it (`resp::blob`). `Reply`, the
+//! agent that sends replies, leaves a *gap* for the value in the connection's outbox and lists it in
+//! [`Streams`]. `Take`, the agent that submits commands, fetches the first gap's bytes, a part at a time and
+//! as fast as the client reads. A fetch is an ordinary batch, so it works for any group, and is verified like
+//! any reply. Chunks never change, so the client gets one version of the value.
 //!
 //! The chunks of a replaced value stay for a few seconds. If the client takes longer, `Take` renews a *hold*
 //! on them through the log, which keeps them from being freed.
@@ -17,6 +18,7 @@ use quorate_resp::read::{self, Kind};
 use std::collections::VecDeque;
 use std::ops::Range;
 
+/// How often in a row a failed fetch is repeated.
 const ATTEMPTS_MAX: u32 = 30;
 
 /// The large values that a connection has yet to be sent: one for each gap of its outbox.
@@ -35,9 +37,11 @@ pub(crate) struct Streams {
     pub(crate) renewed: usize,
 }
 
+/// Where to fetch a large value from.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Source {
     pub(crate) group: GroupId,
+    /// An encoded `Window`: the reference to the value, and the byte range that the client gets.
     window: Box<[u8]>,
 }
 

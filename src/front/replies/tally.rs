@@ -11,7 +11,7 @@ use quorate_resp::batch::Frames;
 use quorate_resp::coordination::unnamed;
 use std::sync::Arc;
 
-/// One front end's part of the [`Outcomes`].
+/// One front end's counters of served commands, by group. They are registered with the node's [`Outcomes`].
 #[derive(Debug, Default)]
 pub(crate) struct Tally(SortedMap<GroupId, Arc<Served>>);
 

@@ -2,10 +2,11 @@
 //! waits. It replies nil, and the front end asks again.
 //!
 //! A blocking command stays at the front of the connection's input while the front end sends *probes* for it.
-//! An *attempt* is the command itself, and `order` drops its reply if that is nil or a failure. A `PEEK` is a
-//! read that tells whether an attempt is worth a log entry. Between probes the connection is parked
-//! (`waiters`) until this node's replica changes one of its keys. A pop also waits until the key's queue
-//! *calls* it because it is its turn (`hub::Queues`). Without a replica the connection polls.
+//! A probe is an attempt or a `PEEK`. An *attempt* is the command itself, and `replies::order` drops its
+//! reply if that is nil or a failure. A `PEEK` is a read that tells whether an attempt is worth a log entry.
+//! Between probes the connection is parked (`waiters`) until this node's replica changes one of its keys. The
+//! clients that wait to pop from a key form a queue (`hub::Queues`), so a pop also waits until the queue
+//! *calls* it, that is, wakes it as the next in line. Without a replica the connection polls.
 //!
 //! An attempt that takes elements away is wrapped in `ONCE`, which *names* it by a client id and a sequence
 //! number. If its outcome is unknown, as after a change of leader, it is repeated under the same name, and
@@ -44,9 +45,10 @@ const FAILING_MAX: Duration = Duration::from_secs(10);
 const TIMEOUT_MS_MAX: u64 = 1 << 40;
 /// A connection's client id for `ONCE` changes this often, well before the store would refuse it as too old.
 const CLIENT_ID_MS: u64 = 5 * 60 * 1000;
-/// The text of a stream id and a space.
+/// The maximum length of a stream id as text, plus a space.
 const ID_BYTES: u64 = 42;
 
+/// The kind of a probe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     /// Asks which ids `$` stands for.
@@ -58,13 +60,17 @@ enum Step {
 /// A command that waits for a reply other than nil.
 #[derive(Debug)]
 pub(crate) struct Blocked {
+    /// When the command times out.
     until: Option<Instant>,
-    /// The suffix of the connection's client ids. `connection` is its hash.
+    /// Identifies the connection in the cluster, by node, incarnation, shard and connection id. It is the
+    /// suffix of the client ids for `ONCE`.
     origin: String,
+    /// The hash of `origin`, by which the queues know this client.
     connection: u64,
     /// The group of the last attempt, if it pops.
     popped_group: Option<Destination>,
-    /// The probe whose outcome is not yet processed, and the connection's `planned` count after it.
+    /// The probe whose outcome is not yet processed, and how many commands of the connection must be answered
+    /// for it to be.
     probe: Option<(Step, u64)>,
     /// The probe to send without waiting.
     next: Option<Step>,
@@ -81,10 +87,14 @@ pub(crate) struct Blocked {
     /// The last ids of a consumer's streams when they had nothing new. `XGROUP SETID` does not change them,
     /// and so wakes nobody, as in Redis.
     known_ids: Option<Bytes>,
-    /// `PEEK_ENTRIES`, or `PEEK_GROUP` once the store turns out not to support that.
+    /// The kind of `PEEK` for `XREADGROUP`: `PEEK_ENTRIES`, or `PEEK_GROUP` once the store turns out not to
+    /// support that.
     stream_question: &'static [u8],
+    /// When to tell the other nodes again that this client still waits.
     renew_at: Instant,
+    /// The current pause between probes while polling or failing.
     pause: Duration,
+    /// When to probe even without being woken.
     retry_at: Instant,
     /// Since when all probes have failed, and why the last one did.
     failing: Option<(Instant, Failure)>,
@@ -136,6 +146,7 @@ fn timeout_ms(op: Op, args: Args) -> Option<Result<u64, &'static str>> {
     }
 }
 
+/// The keys that the command waits for.
 fn awaited<'a>(op: Op, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     waiting::awaited(op, args.from(1))
 }
@@ -240,6 +251,8 @@ impl Blocked {
         Ok(())
     }
 
+    /// Sets `has_seen` from the reply to a `PEEK`. If a woken client finds nothing, it goes on waiting in its
+    /// queues.
     fn learn_from_peek(&mut self, context: &SessionContext, (op, args): (Op, Args), reply: &Bytes) {
         match &reply[..] {
             b":0\r\n" if op == Op::Xreadgroup && self.stream_question == PEEK_ENTRIES => {
@@ -247,7 +260,8 @@ impl Blocked {
                 return;
             }
             [b'+', has_unread, ids @ ..] => {
-                // With a replica, an entry that came before the first `PEEK` has called the client.
+                // The first `PEEK` has no earlier ids to compare with. Only a polling client then assumes new
+                // entries, because with a replica they would have woken it.
                 let has_grown = self.known_ids.as_ref().map_or(self.is_polling, |known| known != ids);
                 self.has_seen = *has_unread == b'1' && has_grown;
                 if !self.has_seen {
@@ -261,7 +275,8 @@ impl Blocked {
         }
     }
 
-    /// Tells the other nodes that a pop still waits, or has given up. Returns whether it could.
+    /// Tells the other nodes that a pop still waits, or has given up. Returns whether the notice was
+    /// submitted.
     fn announce(&self, context: &mut SessionContext, status: Status) -> bool {
         let exists = |to: &Destination| {
             !to.is_class()
@@ -279,8 +294,8 @@ impl Blocked {
         failure_text(if self.is_uncertain { Failure::Indeterminate } else { why }).into()
     }
 
-    /// Tells the queues that a pop has found nothing, in the cases in which the log does not give it a place
-    /// in them.
+    /// Tells this node's queues directly that a pop has found nothing and still waits. It is used where no
+    /// applied log entry tells them.
     fn keep_place(&self, context: &SessionContext, op: Op, args: Args) {
         // The replica may have seen a push since the attempt, so only a client that polls reports the keys as empty.
         let notice =
@@ -290,7 +305,7 @@ impl Blocked {
         }
     }
 
-    /// The probe to send now. If none is due, the error is the time at which to ask again.
+    /// The probe to send now. If none is due, returns `Err` with the time at which to check again.
     fn step_after_pause(
         &mut self,
         context: &mut SessionContext,
@@ -475,7 +490,7 @@ impl Session {
             peek.cost.reply = SMALL_BYTES + ID_BYTES * arguments.len() as u64;
             self.submit(context, peek, arguments.iter().copied(), counts)?;
         }
-        // The probe's range is the last plan.
+        // Mark the probe as such, by a plan just before the one that was added for it.
         let boundary = Boundary::Probe { is_attempt: step == Step::Attempt };
         context.plans.insert(context.plans.len() - 1, Plan::Span(SpanPlan(boundary)));
         (blocked.probe, blocked.next, blocked.has_probed) = (Some((step, self.output.planned)), None, true);
@@ -484,6 +499,7 @@ impl Session {
         Err(Refusal::Wait(Stop::Waiting))
     }
 
+    /// Submits the blocked command itself, wrapped in `ONCE` if `is_named`.
     fn attempt(
         &mut self,
         context: &mut SessionContext,
@@ -524,8 +540,9 @@ impl Session {
         (probe <= answered).then(|| self.flow.dropped().is_none())
     }
 
-    /// The error for a command that cannot go on. It must not say that nothing was executed if an earlier attempt may have been.
-    pub(crate) fn honest<'a>(&self, error: &'a str) -> &'a str {
+    /// Returns `error`, or `INDETERMINATE` if an earlier attempt of the blocked command may have taken
+    /// effect. In that case the client must not be told that nothing was executed.
+    pub(crate) fn error_unless_uncertain<'a>(&self, error: &'a str) -> &'a str {
         let is_uncertain = self.current.blocked.as_ref().is_some_and(|blocked| {
             let is_last = |(step, probe)| step == Step::Attempt && self.flow.last_uncertain() == probe;
             blocked.is_uncertain || blocked.is_named && blocked.probe.is_some_and(is_last)
@@ -533,7 +550,8 @@ impl Session {
         if is_uncertain { failure_text(Failure::Indeterminate)[1..].trim_end() } else { error }
     }
 
-    /// Forgets the blocked command, if there is one. Only with `may_plan` does it tell the other nodes.
+    /// Forgets the blocked command, if there is one. `may_plan` allows submitting a notice that tells the
+    /// other nodes.
     #[inline]
     pub(crate) fn end_blocking(&mut self, context: &mut SessionContext, may_plan: bool) {
         if let Some(blocked) = self.current.blocked.take() {

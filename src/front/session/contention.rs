@@ -1,15 +1,21 @@
-//! Asks a group's store about the blocked clients that `hub::Queues` cannot follow, because either node has no replica.
+//! Lets blocked clients pop first where this node's queues of blocked clients (`hub::Queues`) cannot, because
+//! this node or the blocked client's has no replica of the group. It asks the group's store instead, with the
+//! internal read `PEEK`.
 //!
-//! A front end without a replica learns which keys are awaited from a `PEEK` that shares a batch with its pushes and pops, so that nobody
-//! waits for it. A command that takes from such a key first asks whether a blocked client could take an element, until none can.
+//! A key is *awaited* if a client is blocked on it. A command *overtakes* a blocked client if it takes an
+//! element that the client could have had. A client's *turn* is the time after it is woken, in which other
+//! commands leave the element to it.
 //!
-//! A client that polls never hears that a change had nothing for it. So a front end with a replica asks too, if a turn takes long.
+//! A node without a replica, or a native client, learns from the group which keys are awaited. It asks within
+//! the batches of its own pushes and pops, at most every 100 ms per shard, so commands on other keys take no
+//! extra round trip. Until it has learnt of a blocked client, its commands can overtake that client, except
+//! for a blocking pop behind other commands of a pipeline. From then on, a command that takes from the key
+//! first asks whether a blocked client could take an element, until none can. That costs at least one more
+//! read, and needs a key of at most 4 KiB. A group lists 128 KiB of blocked clients, which is about 1,300
+//! with one key each. Such a node does not wait for clients that blocked while the list was full.
 //!
-//! A node without a replica, or a native client, learns from the group which keys are awaited. It asks within the batches of its own pushes
-//! and pops, at most every 100 ms per shard, so commands on other keys take no extra round trip. Until it has learnt of a blocked client,
-//! its commands can overtake that client, except for a blocking pop behind other commands of a pipeline. From then on, a command that takes
-//! from the key costs at least one more read. This needs a key of at most 4 KiB. A group lists 128 KiB of blocked
-//! clients, which is about 1,300 with one key each; such a node does not give way to those that came while the list was full.
+//! A front end with a replica asks too, if a turn takes long. The turn may belong to a client that polls from
+//! a node without a replica, and such a client never learns that a change left nothing for it.
 
 use super::fairness::{Effect, pause_after};
 use super::{CommandCounts, Refusal, Session, SessionContext, Stop};
@@ -29,8 +35,10 @@ use std::time::Duration;
 
 /// The least time between two requests for a group's awaited keys.
 const LIST_AFTER: Duration = Duration::from_millis(100);
-/// The pauses between a command's questions, without a replica and with one.
+/// The pause between a command's questions on a node without a replica.
 const ASK_AFTER: Duration = Duration::from_millis(2);
+/// With a replica, how long a command waits for a blocked client before it asks whether the key has anything
+/// for that client.
 const CHECK_AFTER: Duration = Duration::from_millis(10);
 /// These keep a question small. A longer key is not asked about.
 const KEYS_MAX: usize = 16;
@@ -41,31 +49,40 @@ const OVERTAKEN_MAX: usize = 1024;
 /// What a front end knows of the blocked clients of the groups that its node has no replica of.
 #[derive(Default)]
 pub(crate) struct RemoteWaiters {
+    /// Whether there is any such group.
     pub has_groups: bool,
     routes_version: Option<u64>,
     groups: SortedMap<GroupId, Awaited>,
-    /// How often this front end's commands have overtaken each blocked client, by `Contention::first`.
+    /// How often this front end's commands have overtaken each blocked client, by the client's id
+    /// (`Contention::first`).
     losses: SortedMap<u64, u32>,
 }
 
+/// The awaited keys of one group.
 #[derive(Default)]
 struct Awaited {
+    /// The hashes of the keys.
     keys: SortedSet<u64>,
+    /// When to ask the group for its awaited keys again.
     list_at: Instant,
     /// The store's time when a blocked client last missed its turn. Its node may be gone, so only clients
     /// whose wait was renewed since then count.
     missed_at: u64,
 }
 
-/// What a pipeline has learned about the blocked clients of its keys.
+/// What a pipeline (commands that arrived together) has learned about the blocked clients of its keys.
 #[derive(Debug, Default)]
 pub(crate) struct Inquiry {
-    /// The queues that have no element for an earlier client, and whether each has such a client.
+    /// The queues that the pipeline need not ask about again. The value is true if a client is blocked there
+    /// but has nothing to take.
     settled: SortedMap<QueueId, bool>,
     /// The store's time at the first answer. Clients that block later do not count.
     began: Option<u64>,
+    /// The earliest time for the next question.
     ask_at: Option<Instant>,
+    /// When to stop waiting for a blocked client that could take an element but does not.
     give_up_at: Option<Instant>,
+    /// Whether the pipeline has made its one pause for a client that was overtaken before.
     has_paused: bool,
     /// The last question, if its clients are still waiting. It is repeated in the command's batch, to see
     /// whether the command overtakes them.
@@ -73,6 +90,7 @@ pub(crate) struct Inquiry {
 }
 
 impl Inquiry {
+    /// Forgets the answers for queues with blocked clients, because a push may have given them an element.
     pub fn note_push(&mut self) {
         self.settled.retain(|_, has_waiter| !*has_waiter);
     }
@@ -84,12 +102,16 @@ pub(crate) struct Question {
     group: GroupId,
     ids: Vec<QueueId>,
     args: Vec<Vec<u8>>,
-    /// With a replica: `Queues::changes` when it was asked.
+    /// `Some` on a node with a replica: the value of the counter `Queues::changes` when the question was
+    /// asked.
     changes: Option<u64>,
+    /// The command that waits for the answer takes elements without blocking.
     is_polling: bool,
 }
 
 impl Question {
+    /// `times` are in the store's time. Only clients count that renewed their wait since the first, and that
+    /// blocked before the second.
     fn new<'a>(
         group: GroupId,
         times: [u64; 2],
@@ -160,6 +182,7 @@ impl SessionContext {
         Some(is_awaited)
     }
 
+    /// Adds a `PEEK` to the group's open write batch. No command waits for its answer.
     fn peek_in_batch(&mut self, group: GroupId, purpose: Purpose, args: &[&[u8]]) {
         let reply = SMALL_BYTES + if purpose == Purpose::Awaited { LISTED_BYTES_MAX } else { 0 };
         let handle = self.groups.select(group);
@@ -194,7 +217,8 @@ impl Session {
         self.ask_store(context, Question { is_polling: effect.is_polling, ..question }, counts)
     }
 
-    /// Waits for the turn of a queue's clients to end, and checks meanwhile that the key has something for them.
+    /// Parks the connection while a woken client of `queue` has its turn, at most until `until`. Meanwhile it
+    /// asks the store whether the key has anything for that client.
     pub(crate) fn await_turn(
         &mut self,
         context: &mut SessionContext,

@@ -25,8 +25,9 @@ pub(crate) struct Identity {
     /// Commands queued since MULTI.
     pub queued: Option<usize>,
     pub database: u8,
+    /// `CLIENT KILL` has asked for the connection to be closed.
     pub is_killed: bool,
-    /// Whether its order across groups is relaxed.
+    /// Whether the connection's pipelined commands for different groups may execute out of order.
     pub is_relaxed: bool,
     pub read_mode: ReadMode,
     /// Its user, once it is authenticated.
@@ -44,6 +45,7 @@ pub(crate) struct Counters {
     pub reads: u64,
     /// `reads` by `ReadMode::index`.
     pub reads_by_mode: [u64; ReadMode::NAMES.len()],
+    /// Reads that were ordered through the log.
     pub reads_in_log: u64,
     pub batches: u64,
     /// Commands that went through the log in chunks.
@@ -63,6 +65,7 @@ pub(crate) struct SessionContext {
     /// The hash of `Options::password`.
     pub secret: Option<PasswordHash>,
     pub access: Access,
+    /// The published state of the node, as the front end sees it.
     pub view: View,
     pub shard: u8,
     pub front_ends: FrontEnds,
@@ -70,18 +73,24 @@ pub(crate) struct SessionContext {
     /// The identity of each open connection, by connection index.
     pub directory: Vec<Option<Identity>>,
     pub counters: Counters,
+    /// The monotonic time.
     pub now: Instant,
+    /// The wall-clock time.
     pub clock: Stamp,
     pub started: Instant,
     /// Whether the node is loading its data. Commands for the store check their own group's state instead.
     pub loading: bool,
+    /// Whether the node is shutting down.
     pub draining: bool,
+    /// Whether the node was removed from the cluster.
     pub is_removed: bool,
+    /// Whether a coordinator is available for commands across partitions.
     pub has_coordinator: bool,
-    /// The newest outages, and their version.
+    /// The latest list of unavailable groups, and its version.
     pub(super) outages: (Arc<Outages>, u64),
+    /// Set while commands wait for a resize.
     pub(super) pause: Option<pause::Pause>,
-    /// Bytes that are made and unsent, of all connections.
+    /// Bytes of replies that are encoded and unsent, of all connections.
     pub unsent: u64,
     /// The free space in the ring of plans. `request_space` is that for batches.
     pub plans_space: usize,
@@ -91,18 +100,19 @@ pub(crate) struct SessionContext {
     pub plans: Vec<Plan>,
     /// Batches that were closed because they are full.
     pub requests: Vec<crate::batching::contents::Outbound>,
-    /// Local replies that are not yet a plan, and how many commands they answer.
+    /// Replies that the front end has made itself and that are not yet in a plan. `replied` is their number.
     pub replies: Vec<u8>,
     pub replied: u32,
-    /// The bytes of local replies that the run has composed, including suppressed ones.
+    /// The bytes of such replies in the current call of `Session::run`, including suppressed ones.
     pub composed: usize,
     /// Bytes that all connections have queued since MULTI.
     pub queued_bytes: SharedCounter,
     /// The last token given to a WATCH.
     pub watches: u64,
-    /// How many uploads have begun.
+    /// How many uploads have begun. An upload sends a large command through the log in chunks.
     pub uploads: u64,
-    /// How often a part of a large command has been queued after MULTI. It shows that a turn has done work.
+    /// How often a part of a large command has been queued after MULTI. A change tells the event loop that
+    /// work was done.
     pub queued_parts: u64,
     /// Draws the group for `RANDOMKEY`.
     pub random: Prng,
@@ -111,6 +121,7 @@ pub(crate) struct SessionContext {
     pub remote_waiters: RemoteWaiters,
     /// The counter from which blocking commands take their `ONCE` sequence numbers.
     pub attempts: u64,
+    /// The keys that stale reads have used, which are yet to be reported for eviction.
     pub(super) uses: uses::Uses,
 }
 
@@ -181,7 +192,7 @@ impl SessionContext {
     /// The error of a group that is loading.
     pub fn loading_error(&self, handle: Handle) -> &'static str {
         let group = &self.groups[handle];
-        // While a log is replayed, its level may still rise by itself.
+        // While a log is being replayed, the feature level may still rise without any action of the operator.
         if group.is_below_level && group.view.loaded.get() != 0 { super::BELOW_LEVEL } else { LOADING }
     }
     /// Describes a command for the store. `args` follow its name.
@@ -210,8 +221,8 @@ impl SessionContext {
         // close.
         self.plans.len() + 3 <= self.plans_space && self.requests.len() + 4 <= self.request_space
     }
-    /// Counts a visit of every group as if it were a long reply, so that a run ends after a few such
-    /// commands.
+    /// Charges a command that visits every group to `composed`, as if it had a long reply, so that
+    /// `Session::run` yields after a few such commands.
     pub fn count_groups_as_work(&mut self) {
         self.composed += 32 * self.groups.routes().map_or(0, |routes| routes.groups.len() - 1);
     }
@@ -237,7 +248,7 @@ impl SessionContext {
         }
         Ok(())
     }
-    /// Closes the open read batch unless it matches `wanted`: the read mode, and whether it holds searches.
+    /// Closes the open read batch unless it has this read mode, and holds searches exactly if `is_search`.
     #[inline(always)]
     pub(super) fn select_read_batch(
         &mut self,
@@ -288,6 +299,7 @@ impl SessionContext {
     pub fn close_due_batches(&mut self) {
         self.groups.close_due(self.now, &mut self.requests);
     }
+    /// Switches from the single group of `new` to routing by the catalog, as the front end of `shard`.
     pub fn route_by(&mut self, routes: Latest<Routes>, shard: u8) {
         self.shard = shard;
         self.front_ends = routes.latest().front_ends.clone();

@@ -1,4 +1,4 @@
-//! `SELECT`, and how the commands of a connection get its database (`resp::database`).
+//! `SELECT`, and how a connection's database number is applied to its commands (`resp::database`).
 
 use super::acl::guard::named;
 use super::local::{NOT_AN_INTEGER, client, integer};
@@ -8,7 +8,8 @@ use quorate_resp::command::Kind;
 use quorate_resp::parse::Parser;
 use quorate_resp::{database, table};
 
-/// Gives the keys of the parsed command their stored form, so that nothing after the parser needs to know of databases.
+/// Rewrites the keys of the parsed command to their stored form, which includes the database number. So
+/// nothing after the parser needs to know of databases.
 #[inline(never)]
 pub(super) fn qualify_keys(parser: &mut Parser, bytes: &[u8], database: u8) {
     let Some(outer) = parser.args(bytes, 0).next().and_then(table::find) else { return };
@@ -20,7 +21,7 @@ pub(super) fn qualify_keys(parser: &mut Parser, bytes: &[u8], database: u8) {
 }
 
 impl Session {
-    /// The flags of its commands in a batch.
+    /// The flags of the connection's commands in a batch: its RESP version and its database.
     #[inline]
     pub(super) fn flags(&self) -> u8 {
         self.settings.version.flags() | database::flags(self.settings.database)

@@ -1,9 +1,10 @@
-//! Holds back a command that could take an element from a blocked client that already waits for it
-//! (`hub::Queues`).
+//! Holds back a command that could take an element from a blocked client that already waits for it.
+//! `hub::Queues` has a queue of such clients for each *awaited* key, that is, a key on which a client is
+//! blocked.
 //!
 //! Such a command first waits for the connection's own pushes, so that the node knows of their elements, and
 //! then for the clients that those pushes have woken. Pushes, reads and commands on other keys never wait. A
-//! pipeline gives way only to clients that blocked before it arrived, so it does not slow down to the pace of
+//! pipeline waits only for clients that blocked before it arrived, so it does not slow down to the pace of
 //! its consumers.
 //!
 //! A pop that is already in flight can overtake a blocked client, which counts as a *loss* for that client.
@@ -28,6 +29,8 @@ const PAUSE_DOUBLINGS_MAX: u32 = 8;
 /// Busy consumers overtake each other now and then, so blocking pops pause only after more losses than this.
 const BLOCKING_LOSSES_MAX: u32 = 3;
 
+/// How long a command pauses for a blocked client that was overtaken `losses` times. `is_polling` means that
+/// the command does not block.
 pub(crate) fn pause_after(losses: u32, is_polling: bool) -> Option<Duration> {
     let losses = losses.saturating_sub(if is_polling { 0 } else { BLOCKING_LOSSES_MAX });
     (0 < losses).then(|| Duration::from_millis(1 << losses.min(PAUSE_DOUBLINGS_MAX)))
@@ -51,11 +54,16 @@ impl Fairness {
 /// The state of a pipeline: commands that arrived together.
 #[derive(Debug, Default)]
 struct Pipeline {
-    /// The value that `CommandCounts::planned` has in the run that continues the pipeline.
+    /// The number of commands that the connection had planned when the pipeline last stopped. A
+    /// `Session::run` that starts with another count has a new pipeline.
     position: u64,
+    /// The pipeline's number in the order in which clients block. It waits only for clients with earlier
+    /// numbers.
     ticket: u64,
     inquiry: Inquiry,
+    /// Whether the pipeline has woken the polling clients of its queues (`Queues::poll`) since its last push.
     has_polled: bool,
+    /// The end of the pipeline's one pause for a client that was overtaken before.
     paused_until: Option<Instant>,
 }
 
@@ -64,6 +72,7 @@ struct Pipeline {
 pub(crate) struct Effect {
     /// The queues that it may take from, with their keys.
     pub takes: SortedMap<QueueId, Vec<u8>>,
+    /// It may add elements to an awaited key.
     pushes: bool,
     /// The command takes elements without blocking.
     pub is_polling: bool,
@@ -72,6 +81,7 @@ pub(crate) struct Effect {
 }
 
 impl Effect {
+    /// Adds the effect of one command.
     fn add<'a>(
         &mut self,
         context: &mut SessionContext,
@@ -101,7 +111,8 @@ impl Effect {
         let is_blocking = is_pop && !is_plain_pop;
         for (position, key) in op.keys(args).enumerate() {
             let hash = hash(key);
-            // The list of awaited keys may be old. A blocking pop waits for the commands before it anyway, so it asks to be sure.
+            // The list of a remote group's awaited keys may be out of date. A pipelined blocking pop waits
+            // for the commands before it anyway, so it treats its keys as awaited and asks the store.
             let is_awaited = context
                 .is_awaited_remotely(key, hash)
                 .is_some_and(|is_listed| is_listed || is_blocking && self.is_pipelined)
@@ -116,7 +127,8 @@ impl Effect {
 }
 
 impl Session {
-    /// Returns why a command for the store must wait. Call it only while the hub has queues, or some group has no replica here.
+    /// Returns why a command for the store must wait for blocked clients, if it must. Call it only while the
+    /// hub has queues, or some group has no replica here.
     #[inline(never)]
     pub(crate) fn give_way(
         &mut self,
@@ -168,6 +180,8 @@ impl Session {
         stop
     }
 
+    /// Returns why a command must wait for the blocked clients in this node's queues. In order, it waits for
+    /// the connection's own pushes, for woken clients to pop, and for the pause after losses.
     fn hold_back(
         &mut self,
         context: &mut SessionContext,

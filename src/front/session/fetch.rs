@@ -82,6 +82,7 @@ impl Fetcher {
     }
 }
 
+/// The handle of `group`, or `None` if the group was dropped.
 fn select(context: &mut SessionContext, group: GroupId) -> Option<Handle> {
     match context.groups.routes() {
         Some(routes) => routes.groups.contains_key(&group).then(|| context.groups.select(group)),
@@ -89,6 +90,8 @@ fn select(context: &mut SessionContext, group: GroupId) -> Option<Handle> {
     }
 }
 
+/// Submits the fetch of the next part of the first value, unless enough is ready to send or the batch has no
+/// space.
 fn fetch(context: &mut SessionContext, handle: Handle, streams: &mut Streams) {
     // While the node holds too many replies, a connection gets one chunk at a time.
     let is_short = context.options.unsent_bytes_total_max < context.unsent + FETCH_BYTES as u64;
@@ -123,7 +126,8 @@ fn fetch(context: &mut SessionContext, handle: Handle, streams: &mut Streams) {
     }
 }
 
-/// Returns true once all values have been held in this round.
+/// Submits a hold for each value that has none in this round. Returns false if it ran out of space, and must
+/// be called again.
 fn renew(context: &mut SessionContext, streams: &mut Streams) -> bool {
     while let Some(source) = streams.values.get(streams.renewed) {
         let is_repeat = 0 < streams.renewed && *source == streams.values[streams.renewed - 1];

@@ -1,10 +1,13 @@
 //! [`Groups`]: the batches and the memory accounting of the groups that one front end has used recently.
 //!
-//! A group gets its state with its first command and loses it after an idle second. A turn visits only the
-//! groups that have gathered commands or answered batches, so idle groups cost nothing.
+//! A group gets its state with its first command and loses it after an idle second. A *turn*, which is one
+//! pass of the front end's loop, visits only the groups that have gathered commands or answered batches, so
+//! idle groups cost nothing. A class's *coordinator*, which runs the commands across its partitions, has such
+//! a state too.
 //!
 //! Batches are numbered over all groups, writes and reads separately. A batch gets its number with its first
-//! command, and *leaves* when it is submitted.
+//! command. It is *open* while it gathers commands, may *linger* to wait for more, and *leaves* when it is
+//! submitted. Arrays of two are indexed by `Kind`: write or read.
 
 use super::Stop;
 use crate::View;
@@ -31,8 +34,8 @@ use std::time::Duration;
 /// than 256, or 32 where the node is not a member. The difference is left to the admin endpoint.
 const MEMBER_BATCHES_MAX: usize = 240;
 const OTHER_BATCHES_MAX: usize = 28;
-/// The limits on one front end's batches in flight to the coordinator of one class: for single commands, and
-/// for batched ones.
+/// The limits on one front end's batches in flight to the coordinator of one class: for batches with a single
+/// command, and for those with many.
 const SINGLE_BATCHES_MAX: usize = 128;
 const CLASS_BATCHES_MAX: usize = 16;
 /// A batch for the coordinator costs two log entries in each partition. So while another is in flight, it
@@ -45,6 +48,7 @@ const RESERVED_BYTES: u64 = 64 << 10;
 /// How long an idle group keeps its state, unless more than `KEPT_MAX` groups have one.
 const KEPT_FOR: Duration = Duration::from_secs(1);
 const KEPT_MAX: usize = 1024;
+/// How long the counters that `refresh` has read count as current.
 const FRESH_FOR: Duration = Duration::from_millis(5);
 
 /// Where a group's state is kept. It is valid until the next [`Groups::refresh`].
@@ -58,25 +62,32 @@ pub(crate) const FIRST: Handle = Handle(0);
 /// as of this turn.
 pub(crate) struct Group {
     pub id: Destination,
+    /// The counters and settings that the group's replica publishes.
     pub view: Arc<GroupView>,
+    /// The open write batch and read batch, and the accounting of those in flight.
     pub gather: Gather,
+    /// The largest keys and values of the group, from which the costs of commands are estimated.
     pub largest: Largest,
     pub is_loading: bool,
     /// Whether it is loading because its feature level has yet to rise.
     pub is_below_level: bool,
+    /// Whether reads are refused, because the replica is being repaired or the node is isolated.
     pub is_repairing: bool,
+    /// Whether all reads go into the write batch, and so through the log.
     pub reads_in_log: bool,
     /// Whether each connection gets read batches of its own, because a batch waits until all its values are
     /// read from disk.
     pub isolates_reads: bool,
     eviction: Eviction,
-    /// Whether the group's eviction policy depends on the use of keys, and it may soon have to evict.
+    /// Whether some reads are recorded in the log (`uses`). That is so if the group's eviction policy depends
+    /// on the use of keys, and it may soon have to evict.
     pub samples_reads: bool,
     /// The first group of its class, if commands can span that class's partitions.
     pub class: Option<GroupId>,
-    /// Which connection sent which commands of the open write batch and read batch. It is tracked if the
-    /// group had such a class when the batch began.
+    /// Which connection sent which commands of the open write batch and read batch.
     contents: [Contents; 2],
+    /// Whether `contents` is tracked for each open batch. It is if `class` was set when the batch began, and
+    /// for a coordinator.
     has_contents: [bool; 2],
     /// If this state stands for a class's coordinator, the partitions of that class.
     partitions: Vec<Arc<GroupView>>,
@@ -84,6 +95,7 @@ pub(crate) struct Group {
     pub memory: u64,
     /// The front end's numbers for the open write batch and read batch; 0 while a batch is empty.
     numbers: [u64; 2],
+    /// The limit on this front end's batches in flight to the group, for writes and for reads.
     batches_max: usize,
     /// Whether it is in `Groups::open`.
     is_listed: bool,
@@ -107,8 +119,10 @@ impl Turn {
 #[derive(Clone, Copy, Default)]
 struct NodeState {
     are_reads_stopped: bool,
+    /// Whether some values are on disk only.
     has_cold_values: bool,
-    /// Whether group 1 is below the lowest level that is served. No other group rises before it.
+    /// Whether group 1 is below the lowest feature level that serves requests. No other group's level rises
+    /// before that of group 1.
     is_below_level: bool,
 }
 
@@ -118,8 +132,10 @@ struct InFlight {
     /// Its number in that group's `BatchQueue`.
     number: u64,
     body: Bytes,
+    /// When the batch was opened.
     begun: Instant,
     commands: u32,
+    /// When the batch was submitted.
     left: Instant,
 }
 
@@ -132,6 +148,7 @@ pub(crate) struct Groups {
     version: u64,
     is_single: bool,
     node: NodeState,
+    /// Indexed by `Handle`.
     states: Vec<Group>,
     handles: SortedMap<Destination, Handle>,
     /// The groups that may have gathered commands.
@@ -216,6 +233,8 @@ impl Group {
         self.used = turn;
     }
 
+    /// Makes a coordinator's view from those of its partitions: the largest sizes, and the lowest feature
+    /// level.
     #[inline(never)]
     fn sum_up_partitions(&self) {
         let sizes: [fn(&GroupView) -> &SharedCounter; 4] = [
@@ -231,6 +250,8 @@ impl Group {
         self.view.loaded.set(u64::from(!self.partitions.iter().any(|view| view.is_loading())));
     }
 
+    /// Updates what depends on the routes: the eviction policy, the class, a coordinator's partitions, and
+    /// the limit on batches.
     fn follow(&mut self, routes: &Routes) {
         let class = routes.router.class_with(self.id.group());
         self.eviction = class.map_or(Eviction::Never, |class| routes.router.catalog().eviction(class));
@@ -260,7 +281,8 @@ impl Group {
         self.batches_max = if is_alone { usize::MAX } else { (whole / routes.front_ends.count()).max(1) };
     }
 
-    /// Whether this many more logical bytes could pass the group's quota.
+    /// Whether adding `growth` logical bytes could exceed the group's memory quota, with no eviction to make
+    /// space.
     #[inline]
     pub fn is_full_by(&self, growth: u64) -> bool {
         let memory_max = self.view.memory_max;
@@ -294,7 +316,7 @@ impl Group {
 }
 
 impl Groups {
-    /// The one group that `view` describes.
+    /// Creates the state for a front end that serves only the group that `view` describes.
     pub fn alone(options: &Options, view: &View) -> Groups {
         let facts = &view.facts;
         let only = GroupView {
@@ -436,6 +458,7 @@ impl Groups {
         version != self.version
     }
 
+    /// Accounts for an answered batch: records its latency, and releases its bytes from the limits.
     fn settle(&mut self, kind: Kind, batch: InFlight) {
         let InFlight { group, number, body, begun, commands, left } = batch;
         let now = self.turn.began;
@@ -462,7 +485,7 @@ impl Groups {
         };
         self.is_single = routes.groups.len() == 1;
         for group in &mut self.states {
-            // A group gets another view when it moves to this node or away from it.
+            // A group gets a new `GroupView` when its replica moves to this node or away from it.
             if !group.id.is_class()
                 && let Some(view) = routes.groups.get(&group.id.group())
                 && !Arc::ptr_eq(view, &group.view)
@@ -505,7 +528,8 @@ impl Groups {
         if id == GROUP_ONE.into() { Some(FIRST) } else { self.handles.get(&id).copied() }
     }
 
-    /// The state of a group that the routes have.
+    /// Returns the handle of a group's state, which it creates or refreshes if needed. The group must be in
+    /// the routes.
     #[inline]
     pub fn select(&mut self, id: impl Into<Destination>) -> Handle {
         let id = id.into();
@@ -542,8 +566,11 @@ impl Groups {
         self.fits(|| self[handle].gather.pending_reply(), self.pending_reply, bytes, REPLIES_MADE_MAX as u64)
     }
 
-    /// Shares a node-wide limit among the groups. A group may hold no more than it leaves free, so one stalled group takes at most half,
-    /// and each further one at most half of the rest. Small amounts may also draw on an eighth beyond the limit.
+    /// Whether `more` bytes fit a node-wide limit `max` that the groups share. `own` is the group's current
+    /// use, and `total` that of all groups.
+    ///
+    /// A group may hold no more than it leaves free, so one stalled group takes at most half, and each
+    /// further one at most half of the rest. Small amounts may also draw on an eighth beyond the limit.
     #[inline(always)]
     fn fits(&self, own: impl FnOnce() -> u64, total: u64, more: u64, max: u64) -> bool {
         let after = total + more;
@@ -636,7 +663,8 @@ impl Groups {
     ) -> (u64, u32) {
         let place = self.place(handle, kind);
         let group = &mut self.states[handle.0];
-        // An index is built, or its documents are deleted, in steps between entries.
+        // A command that builds an index, or deletes its documents, ends its batch, because that work runs in
+        // steps between log entries.
         let changes_index = matches!(op, Op::FtAlter | Op::FtCreate | Op::FtDropindex);
         let closes_batch =
             changes_index || (group.id.coordination() == Some(Coordination::Single) && op != Op::Scope);
@@ -649,13 +677,15 @@ impl Groups {
         place
     }
 
-    /// Describes the command that was added last to a batch for the coordinator.
+    /// Records for the coordinator where the last command of its batch ends, whether the user's access rules
+    /// (`Op::Scope`) precede it, and, if known, the group and lock of its only key.
     pub fn describe(&mut self, handle: Handle, has_scope: bool, key: Option<(GroupId, u64)>) {
         let Group { gather, contents, .. } = &mut self[handle];
         contents[Kind::Write as usize].commands.push(Routed { end: gather.writes.len(), has_scope, key });
     }
 
-    /// Moves the reads after `mark` to the write batch. Returns the number of the read batch and their new place.
+    /// Moves the reads after `mark` to the write batch. Returns the number of the read batch, and the write
+    /// batch's number with the position of the first moved read.
     pub fn demote(&mut self, handle: Handle, mark: &Mark) -> (u64, (u64, u32)) {
         let place = self.place(handle, Kind::Write);
         let group = &mut self.states[handle.0];

@@ -1,7 +1,8 @@
 //! [`Session`]: parses one connection's commands, and answers each or adds it to a batch.
 //!
-//! It does no I/O. [`Session::run`] gets the input, and leaves batches and *plans* on the [`SessionContext`].
-//! A plan tells the `Reply` agent where the connection's next replies come from.
+//! It does no I/O. A *run* is one call of [`Session::run`], which gets the input, and leaves batches and
+//! *plans* on the [`SessionContext`]. A plan tells the `Reply` agent where the connection's next replies come
+//! from. A reply is *local* if the front end makes it without the store.
 
 pub(crate) mod acl;
 pub(crate) mod blocking;
@@ -82,11 +83,12 @@ pub(super) enum Stop {
     Budget,
     /// Earlier commands must be answered first.
     Waiting,
-    /// A blocking command, or one that gives way to it, is parked until `waiters` wakes it.
+    /// The connection is parked until `waiters` wakes it, because its command blocks or must let a blocked
+    /// client go first.
     Blocked,
     /// The client must first read its unsent replies, or those that are about to be made.
     Unread,
-    /// The rings are full.
+    /// The queues for plans or batches are full.
     Full,
     /// Nothing more is read from this connection.
     Closing,
@@ -107,22 +109,26 @@ pub(super) struct Session {
     /// The connection's index in its front end.
     pub conn_id: u32,
     pub flow: Arc<Flow>,
+    /// Authentication, and the user's access rules.
     pub login: Login,
     pub settings: Settings,
     pub input: Input,
     pub output: Output,
     pub in_flight: InFlight,
+    /// The progress of a command that takes several runs.
     pub current: Current,
     /// Between MULTI and EXEC.
     pub transaction: Option<Transaction>,
     pub watch: Watch,
     pub fallback: Fallback,
+    /// State for letting blocked clients pop before this connection does.
     pub fairness: Fairness,
     /// Whether it has a subscription.
     pub is_subscriber: bool,
 }
 
-/// The connection's counts at the start of a run, for ordering rule 3 in the crate's documentation.
+/// The connection's command counts at the start of a run. They show whether a command must wait for earlier
+/// ones (ordering rule 3 in the crate's documentation).
 pub(super) struct CommandCounts {
     /// Commands of the connection that were planned.
     pub planned: u64,
@@ -130,6 +136,7 @@ pub(super) struct CommandCounts {
     pub answered: u64,
 }
 
+/// Whether a command was consumed from the input, that is, answered, queued or submitted.
 pub(super) enum Taken {
     Yes,
     /// The command must wait, and nothing has been done.
@@ -178,7 +185,8 @@ impl Session {
         outcome
     }
 
-    /// Settles what must be known before the first command of a run. Returns why the run cannot begin, if so.
+    /// Handles what the first command of a run depends on: an open question about blocked clients, and the
+    /// login. Returns why the run cannot begin, if so.
     #[inline(always)]
     fn prepare_run(
         &mut self,
@@ -295,6 +303,8 @@ impl Session {
         }
     }
 
+    /// Handles one parsed command. It first resumes a command that is in progress. For a new one it checks
+    /// the name, arity and access, lets it wait for a resize or for blocked clients, and then dispatches it.
     #[inline]
     fn take(&mut self, context: &mut SessionContext, args: Args, counts: &CommandCounts) -> Taken {
         if self.current.span.is_some()
@@ -461,12 +471,12 @@ impl Session {
         self.taken(context, outcome)
     }
 
-    /// Answers a command whose submission has failed.
+    /// Converts the result of a submission. If it was refused with an error, replies with that error.
     #[inline]
     pub(super) fn taken(&mut self, context: &mut SessionContext, outcome: Result<(), Refusal>) -> Taken {
         match outcome {
             Ok(()) => {}
-            Err(Refusal::Error(error)) => self.error(context, self.honest(&error)),
+            Err(Refusal::Error(error)) => self.error(context, self.error_unless_uncertain(&error)),
             Err(Refusal::Wait(stop)) => return Taken::Not(stop),
         }
         Taken::Yes
@@ -477,7 +487,7 @@ impl Session {
         if command.kind == Kind::Data(Op::Watch) {
             self.fail_watch(context);
         }
-        self.reject(context, Some(command), self.honest(error));
+        self.reject(context, Some(command), self.error_unless_uncertain(error));
         Taken::Yes
     }
 }

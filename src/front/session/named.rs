@@ -73,15 +73,16 @@ impl Session {
         if name.op != Op::Exec {
             return self.submit_named(context, name, handle, args, counts);
         }
-        // `ONCE ... DISCARD` runs as an `EXEC` with a broken watch. The transaction then cannot run, so the
-        // reply is the recorded one or nil.
+        // `ONCE ... DISCARD` runs as an `EXEC` whose watch has failed. The transaction then cannot run, so
+        // the reply is that of an earlier attempt, or nil.
         if is_discard && self.transaction.is_some() {
             self.fail_watch(context);
         }
         self.exec(context, handle, Some(name), counts)
     }
 
-    /// Answers a named command or transaction that has no destination.
+    /// Answers a named command or transaction that cannot be routed, with `error` unless an earlier attempt
+    /// has run.
     fn refuse_named(
         &mut self,
         context: &mut SessionContext,
@@ -102,7 +103,8 @@ impl Session {
         self.refuse_unless_run(context, name, &refused, counts)
     }
 
-    /// The name of the command `inner`, or why no attempt of it can run.
+    /// Parses the name and validates the wrapped command `inner`. The errors are permanent: they would refuse
+    /// every attempt.
     fn check_named<'a, 'c>(
         &self,
         context: &SessionContext,

@@ -1,8 +1,9 @@
-//! What an outage of some groups means for a front end's subscribers.
+//! Closes the subscribers of a front end when groups that carry their messages are unavailable.
 //!
-//! A subscription that can get no message is closed every few seconds, so that its client may try another node. One that has lost only
-//! some of its groups is closed once, so that its client knows of the gap. Subscribing succeeds meanwhile (`setup`): the subscriber gets
-//! its messages when the node catches up, or is closed.
+//! A subscription's *sources* are the groups whose logs hold its messages. If all are unavailable, its
+//! connection is closed every few seconds, so that its client may try another node. If only some are, it is
+//! closed once, so that its client knows that it may miss messages. Subscribing succeeds meanwhile (`setup`):
+//! the subscriber gets its messages when the node catches up, or is closed.
 
 use super::SessionContext;
 use crate::replies::scan;
@@ -15,7 +16,7 @@ use quorate_resp::glob::literal_prefix;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// What the channels of both kinds of notification begin with.
+/// The common prefix of the keyspace and keyevent notification channels.
 pub(super) const NOTIFICATION_PREFIX: &[u8] = b"__key";
 
 /// The ids of the groups whose logs hold the messages of a subscription.
@@ -36,7 +37,8 @@ fn sources(routes: &Routes, topic: Topic, name: &[u8]) -> Vec<Range<u32>> {
     }
 }
 
-/// For each source of a subscription, whether its messages fail to arrive. Without a replica they come through group 1.
+/// For each source of a subscription, whether its messages fail to arrive. The messages of a group without a
+/// replica on this node are relayed through group 1.
 fn silent_sources(
     routes: &Routes,
     (topic, name): (Topic, &[u8]),
@@ -47,6 +49,7 @@ fn silent_sources(
     groups.map(move |(group, view)| is_down(*group) || !view.is_member && is_down(GROUP_ONE))
 }
 
+/// Whether the subscription has sources, and the messages of none arrive.
 fn is_silent(routes: &Routes, subscription: (Topic, &[u8]), is_down: impl Fn(GroupId) -> bool) -> bool {
     let mut sources = silent_sources(routes, subscription, is_down).peekable();
     sources.peek().is_some() && sources.all(|is_silent| is_silent)
@@ -64,6 +67,7 @@ impl SessionContext {
         self.groups.routes().is_none_or(|routes| is_silent(routes, (topic, name), |group| group == GROUP_ONE))
     }
 
+    /// Adopts a new list of unavailable groups, and marks the affected subscribers for disconnection.
     #[cold]
     pub(super) fn follow_outages(&mut self, outages: Arc<Outages>) {
         let before = std::mem::replace(&mut self.outages.0, outages.clone());

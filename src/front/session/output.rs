@@ -1,4 +1,4 @@
-//! [`Output`]: counts a connection's replies and reserves memory for them. Local replies are written here too.
+//! [`Output`]: counts a connection's replies and reserves memory for them. *Local* replies, which the front end makes without the store, are written here too.
 //!
 //! A *run* is one call of `Session::run` on the connection's input.
 
@@ -28,7 +28,8 @@ pub(crate) enum Replies {
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     pub replies: Replies,
-    /// The commands whose replies are planned. `Flow::answered` is at most this.
+    /// How many commands of the connection have been accepted, and so have a place in its reply order.
+    /// `Flow::answered` is at most this.
     pub planned: u64,
     /// While this is set, a local reply goes here instead of to the client.
     pub captured: Option<Vec<u8>>,
@@ -52,7 +53,7 @@ impl Output {
         self.reserved += bytes;
     }
 
-    /// `before` is what was reserved when the run began.
+    /// Records the reservation of the run that ends. `before` is the value of `reserved` when the run began.
     #[inline]
     pub(super) fn end_run(&mut self, before: u64) {
         if before < self.reserved {

@@ -1,4 +1,9 @@
-//! Decides which commands go to the coordinator: those with keys in several partitions of a class, and pipelines that change partitions.
+//! Decides which commands go to a class's *coordinator*, which runs commands across partitions. It gets the
+//! commands with keys in several partitions, and the pipelines whose commands go to different partitions.
+//!
+//! The coordinator has two kinds of batches: `Coordination::Batched` holds many commands, and `Single` only
+//! one. It locks the keys that a command uses. A watch is identified by a *token*, a number that the front
+//! end assigns.
 
 use super::groups::{self, Handle};
 use super::route::owner;
@@ -23,7 +28,7 @@ use quorate_resp::coordination::search::{is_scattered, names_index};
 pub(crate) struct Partitions {
     /// Whether more input follows the command that is being taken.
     pub has_more: bool,
-    /// Whether its last pipeline has changed partitions, so that the next probably does.
+    /// Whether the connection's last pipeline went to several partitions, so that the next probably does too.
     is_mixed: bool,
     /// The group of its last command.
     last: Option<GroupId>,
@@ -33,7 +38,8 @@ pub(crate) struct Partitions {
     pub watches: SortedMap<GroupId, (u64, Locks)>,
 }
 
-/// A group refuses a watch with more keys anyway.
+/// Beyond this many watched keys in a partition, one lock on the whole partition replaces theirs. A group
+/// refuses such a watch anyway.
 const WATCHED_MAX: usize = 1 << 16;
 
 /// An `EXEC` with more watched keys in one partition waits for all locks there.
@@ -104,7 +110,8 @@ impl SessionContext {
         Ok(Some(if is_batched { class.with(Coordination::Batched) } else { class }))
     }
 
-    /// The coordinator, for an index that may span partitions. It needs no transactions.
+    /// The coordinator as the destination of a search command, if its index may span partitions. This works
+    /// even in a class without transactions across partitions.
     pub(super) fn class_for_index(&mut self, op: Op, args: Args) -> Option<Destination> {
         let name = args.at(1 + usize::from(op == Op::FtCursor));
         let class = self.groups.routes()?.router.class_of(name);
@@ -112,7 +119,8 @@ impl SessionContext {
             .then_some(Destination::Class(class.first_group, Coordination::Single))
     }
 
-    /// The same class with another coordination. A group stays as it is.
+    /// The handle of the same class's coordinator for another kind of batch. The handle of a plain group is
+    /// returned unchanged.
     pub(super) fn coordinated(&mut self, handle: Handle, coordination: Coordination) -> Handle {
         self.groups.select(self.groups[handle].id.with(coordination))
     }
@@ -187,7 +195,8 @@ impl Session {
         self.taken(context, outcome)
     }
 
-    /// Completes the submission of a command in a class with partitions. Its arguments begin at `first`.
+    /// Completes `command` in a class with partitions. One for the coordinator gets its reply bound, and one
+    /// for a partition may be redirected to the coordinator. Its arguments begin at `first`.
     #[inline(never)]
     pub(super) fn choose_destination(
         &mut self,
@@ -206,8 +215,8 @@ impl Session {
         }
     }
 
-    /// Moves a command of one partition to the coordinator's batch if it is part of a pipeline that changes partitions. There it need not wait
-    /// for the commands before it.
+    /// Redirects a command for one partition to the coordinator's batch if its pipeline goes to several
+    /// partitions. There it need not wait for the commands before it.
     fn join_pipeline(
         &mut self,
         context: &mut SessionContext,
@@ -257,7 +266,9 @@ impl Session {
             != self.watch.token
     }
 
-    /// The first argument of a `WATCH` in a class with partitions, and the watches that hold once it is submitted.
+    /// Encodes the first argument of a `WATCH` in a class with partitions: for each partition of `keys`, the
+    /// new token and that of the connection's previous `WATCH` there. Also returns the locks on each such
+    /// partition's watched keys, including the new ones.
     pub(super) fn extend_watches(
         &mut self,
         context: &SessionContext,
@@ -287,7 +298,8 @@ impl Session {
         (argument, watches)
     }
 
-    /// The first argument of an `EXEC`.
+    /// Encodes the first argument of an `EXEC`: the tokens of the connection's watches, and the locks on the
+    /// watched keys.
     pub(super) fn exec_argument(&self, context: &SessionContext, handle: Handle) -> Vec<u8> {
         let (id, mut argument) = (context.groups[handle].id, Vec::new());
         if !id.is_class() {

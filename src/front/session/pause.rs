@@ -1,4 +1,5 @@
-//! Holds back the commands of a class while a resize changes its groups, so that none meets a frozen one.
+//! Holds back the commands of a class while a resize switches it from its old groups to the new ones. The old
+//! groups are frozen meanwhile, and would refuse them.
 
 use super::transaction::Transaction;
 use super::{Session, SessionContext};
@@ -19,7 +20,7 @@ pub(crate) struct Pause {
 }
 
 impl SessionContext {
-    /// Call it when the routes have changed.
+    /// Starts or ends the pause, according to the phase of the resize. Call it when the routes have changed.
     #[cold]
     pub(super) fn follow_resize(&mut self) {
         let resize = self.groups.routes().and_then(|routes| routes.router.catalog().resize());
@@ -37,7 +38,8 @@ impl SessionContext {
         }
     }
 
-    /// Tells the node whether the commands from before the pause are answered.
+    /// Publishes whether this front end's commands for the old groups are all answered. If so, it identifies
+    /// the resize by its first new group, and otherwise publishes 0.
     #[inline]
     pub(crate) fn publish_pause(&self) {
         if let Some(Pause { resize: Resize { from, to, .. }, .. }) = &self.pause {
@@ -49,7 +51,8 @@ impl SessionContext {
 }
 
 impl Session {
-    /// Parks the connection if the command may be for the class. Returns whether it did.
+    /// Parks the connection if the command may be for the class that is being resized. Returns whether it
+    /// did.
     #[cold]
     pub(super) fn wait_for_resize(
         &self,

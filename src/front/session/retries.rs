@@ -1,12 +1,15 @@
 //! Refuses an attempt of a `ONCE` without misleading the client about earlier attempts.
 //!
-//! A client that gets `-EXECABORT` or `-CROSSSLOT` sends its command again in another form. But a resize, a
-//! full group or a changed rule can refuse the retry of a command that has run. So the group that would have
-//! the record of an earlier attempt is *probed*, and passes such a refusal on only if it has no record. An
-//! error that asks for another attempt under the same *name* (client id and sequence number) needs no probe.
+//! All attempts of a command have the same *name*: a client id and a sequence number. The group that runs the
+//! command keeps a *record* of it under that name.
 //!
-//! A *handover* records that a key prefix has moved to other groups, which lack the records of earlier
-//! attempts.
+//! A client that gets `-EXECABORT` or `-CROSSSLOT` sends its command again in another form. But a resize, a
+//! full group or a changed access rule can refuse the retry of a command that has already run. So the front
+//! end sends a *probe* to the group that would have the record. The group replies with the refusal only if it
+//! has no record. An error that asks for another attempt under the same name needs no probe.
+//!
+//! A *handover* in the catalog says that a key prefix has moved to other groups, which lack the records of
+//! earlier attempts.
 
 use super::groups::{FIRST, Handle};
 use super::transaction::Transaction;
@@ -36,10 +39,11 @@ const DROPPING: &str =
 pub(crate) struct Refused {
     /// The reply if there is no record.
     pub error: String,
-    /// Of the first keys of the commands, the one with the lowest slot. Its partition has the record.
+    /// Of the first keys of the commands, the one with the lowest hash slot. Its partition has the record.
     home: Option<Vec<u8>>,
+    /// The handovers of all keys, joined.
     handover: Option<Handover>,
-    /// The `Groups::version` of the routes that `handover` follows from.
+    /// The version of the routes (`Groups::version`) from which `handover` was computed.
     version: u64,
 }
 
@@ -76,7 +80,8 @@ impl Refused {
             .into_iter()
             .chain(context.handover_of(op.keys(args.clone())))
             .reduce(Handover::join);
-        // A script without keys runs where the empty key would, and a message binds a transaction to no group.
+        // A script without keys runs in the group of the empty key. The channel of a `PUBLISH` does not count
+        // as a key.
         let first = op.keys(args).next().or((op.group() == Group::Scripting).then_some(&[]));
         if let Some(key) = first.filter(|key| op.group() != Group::Pubsub && key.len() <= ARGUMENT_BYTES_MAX)
             && self.home.as_ref().is_none_or(|home| key_slot(key) < key_slot(home))
@@ -113,15 +118,16 @@ impl SessionContext {
         keys.filter_map(|key| catalog.handover_of(key)).reduce(Handover::join)
     }
 
-    /// Adds to a name the quota of the group and, from feature level 6 on, its owner.
+    /// Completes a name with the group's memory quota and, from feature level 6 on, the user who owns the
+    /// name.
     pub(super) fn address<'a>(&self, name: Name<'a>, handle: Handle, owner: Owner) -> Name<'a> {
         let view = &self.groups[handle].view;
         let name = Name { quota: view.memory_max, ..name };
         if level::ATOMICITY <= view.level.get() { name.owned_by(owner) } else { name }
     }
 
-    /// Whether the group supports probes. A native client does not learn the feature level, but the catalog
-    /// can prove it.
+    /// Whether the group's feature level supports probes. A native client does not learn that level, so it
+    /// requires a class in the catalog that has reached it.
     fn can_probe(&self, handle: Handle) -> bool {
         let catalog = self.groups.routes().map(|routes| routes.router.catalog());
         let is_proved =
@@ -186,7 +192,8 @@ impl Session {
             }
             _ => {}
         }
-        // The read waits for an earlier attempt that still holds the key's lock.
+        // The probe is a transaction that returns the error text. Its `EXISTS` makes it wait for an earlier
+        // attempt that still holds the key's lock.
         let mut steps = frame(LITERAL, 0, &[refused.error.as_bytes()]);
         steps.extend(refused.home.iter().flat_map(|key| encode(Op::Exists, &[key])));
         let ticket = Ticket { connection: 0, token: 0 }.encode();
@@ -203,8 +210,8 @@ impl Session {
     }
 }
 
-/// The refusal of a named command whose group cannot be probed. The remedy stays last, because released Python clients recognise the
-/// error by its end.
+/// Adds a warning about earlier attempts to the error for a named command whose group cannot be probed. The
+/// advice stays last, because released Python clients recognise the error by its end.
 pub(super) fn warn_of_retry(error: &str) -> String {
     const WARNING: &str = "if this is a retry, an earlier attempt may have run, so check its effect first";
     match error.split_once("; ") {

@@ -27,7 +27,9 @@ pub(crate) enum Target {
     Refused(&'static str),
 }
 
-/// The group that owns all keys of a command, or the first default one if it has none. `None` if it concerns several groups. `args` follow the name.
+/// The group that owns all keys of a command. A script without keys goes to the default class's first group,
+/// and any other command without keys to group 1. `None` if the command concerns several groups. `args`
+/// follow the name.
 #[inline]
 pub(crate) fn owner<'a>(
     router: &Router,
@@ -81,6 +83,8 @@ impl Session {
         }
     }
 
+    /// The destination of a command: a group, or a class's coordinator. `None` if the command must be split
+    /// into one part for each group.
     fn find_group(
         &mut self,
         context: &mut SessionContext,
@@ -99,8 +103,8 @@ impl Session {
         if op == Op::Scan && scan::is_for_group_one(routes, args.at(1), is_queued) {
             return Ok(Some(GROUP_ONE.into()));
         }
-        // A lagging node may wrongly believe that group 1 is the only group. Running the command as a `span`
-        // detects that, but would cost a pipeline one round per command.
+        // A node whose catalog lags may wrongly believe that group 1 is the only group. Splitting the command
+        // (`span`) detects that, but would cost a pipeline one round trip per command.
         let is_direct =
             is_queued || self.in_flight.partitions.has_more || self.settings.read_mode.allows_stale();
         if op.key_layout() == keys::EVERY && op != Op::Scan && context.groups.is_single() && is_direct {
@@ -112,7 +116,8 @@ impl Session {
         let owner = owner(&routes.router, op, args.from(1)).map(Destination::Group);
         let can_split = op.key_layout() == keys::EVERY || matches!(op, Op::Mget | Op::Exists | Op::Touch);
         let owner = match owner {
-            // A stale read needs no quorum, so it takes no locks.
+            // Keys in several partitions go to the coordinator, except for a stale read, which must not need
+            // a quorum and so takes no locks.
             None if is_queued || !can_split || !self.settings.read_mode.allows_stale() => {
                 context.class_for(op, &Vec::from_iter(args.from(1)))?
             }

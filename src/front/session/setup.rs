@@ -1,5 +1,5 @@
-//! The commands with which a client sets up a connection: logins, subscriptions, `SELECT`, `CLIENT` and
-//! `INFO`.
+//! Lets connection setup commands wait while the node is not ready. Those are logins, subscriptions,
+//! `SELECT`, `CLIENT` and `INFO`.
 //!
 //! Stock clients send them once for each connection, and repeat them only on a new one. After an error they
 //! miss their messages, use the wrong database, or exit. So a transient condition never answers these
@@ -14,6 +14,7 @@ use std::time::Duration;
 /// How long a setup command waits. It is below the default timeout of redis-py, and lets a client that knows
 /// other nodes try them.
 const HOLD_MAX: Duration = Duration::from_secs(3);
+/// How often a waiting command is tried again.
 const POLL: Duration = Duration::from_millis(50);
 
 pub(crate) fn is_setup(command: &Command) -> bool {
@@ -48,6 +49,7 @@ impl Session {
         waits
     }
 
+    /// Lets the command wait, or closes the connection once it has waited for `HOLD_MAX`.
     pub(crate) fn hold_or_close(&mut self, context: &SessionContext) -> Stop {
         self.input.is_closing |= !self.hold(context, HOLD_MAX);
         if self.input.is_closing { Stop::Closing } else { Stop::Waiting }
@@ -74,6 +76,8 @@ impl Session {
         Err(self.hold_or_close(context))
     }
 
+    /// Refuses a command of a connection that has not logged in. A setup command first waits in case the
+    /// connection's certificate names a user that this node has yet to learn of.
     #[cold]
     pub(super) fn take_unauthenticated(
         &mut self,
@@ -91,7 +95,8 @@ impl Session {
         Taken::Yes
     }
 
-    /// Fails while a local command must wait.
+    /// Fails while a setup command must wait: `SENTINEL` for a known master, or a subscription on a node that
+    /// was removed.
     pub(super) fn await_setup(
         &mut self,
         context: &mut SessionContext,

@@ -1,16 +1,17 @@
-//! Splits a command that spans groups into one part for each group. `merge` joins the replies.
+//! Splits a command that spans groups into one *part* for each group. `replies::merge` joins the replies.
 //!
-//! The command stays at the front of the connection's input until all its parts are submitted, a window at a
-//! time. Each part counts as a command of the connection, so the usual limits on batches and replies apply to
-//! it.
+//! The command stays at the front of the connection's input until all its parts are submitted, at most
+//! `PARTS_MAX` at a time. Each part counts as a command of the connection, so the usual limits on batches and
+//! replies apply to it.
 //!
-//! A command without keys also waits for the answers. Group 1 orders the catalog, so once it has answered,
-//! this node knows every group that existed when the command arrived. The command then visits the groups that
-//! have appeared meanwhile.
+//! A command without keys also waits for the answers, to *confirm the routes*, which are this node's copy of
+//! the catalog. Group 1 holds the catalog, so once it has answered, this node knows every group that existed
+//! when the command arrived. The command then visits the groups that have appeared meanwhile.
 //!
-//! A listing such as `KEYS` is repeated if it has seen half of a transaction, which the sum of the groups'
-//! *balances* shows (`coordinator::listing`). The repetition sends each class with transactions across
-//! partitions to the coordinator.
+//! A listing such as `KEYS` is repeated if it has seen half of a transaction. Each group replies with a
+//! number, its *balance*, and the balances sum to zero unless that has happened (`coordinator::listing`). In
+//! the repetition, a class that allows transactions across partitions is read through the coordinator, which
+//! excludes them meanwhile.
 
 use super::{CommandCounts, Refusal, Session, SessionContext, Stop, Submission, Taken};
 use crate::arguments::Args;
@@ -53,22 +54,26 @@ pub(crate) struct Span {
     work: Work,
     /// The routes by which `work` was planned.
     routes: Arc<Routes>,
+    /// The client wants no reply (`CLIENT REPLY`).
     is_silent: bool,
+    /// A group was left out because it is down.
     has_skipped: bool,
+    /// How often the listing has been restarted.
     repeats: u8,
-    /// The connection's `planned` before the first part.
+    /// How many commands the connection had accepted before the first part (`Output::planned`).
     start: u64,
     /// The command cannot go on before this many of the connection's commands are answered.
     pub resume_at: u64,
 }
 
+/// The parts that remain to be submitted.
 #[derive(Debug)]
 enum Work {
     /// The group and index of each key, sorted. Those before `next` are submitted.
     Keys { keys: Vec<(GroupId, u32)>, next: usize },
     /// The groups that have yet to get the command as it is.
     Groups(VecDeque<Range<u32>>),
-    /// `RANDOMKEY` tries this group before it turns to all.
+    /// `RANDOMKEY` tries this randomly drawn group before it asks all groups.
     Draw(Option<GroupId>),
     /// `step.groups` before `next` are submitted.
     Scan { step: Step, next: usize },
@@ -141,7 +146,8 @@ pub(crate) fn needs_every_group(op: Op, args: Args) -> bool {
     }
 }
 
-/// The error with which zero trust would stop a flush, after it has emptied the other classes.
+/// In zero-trust mode, the error that a Byzantine-tolerant class would give to this flush. It is checked
+/// first, because the flush would otherwise fail after emptying the other classes.
 fn refused_flush(
     context: &SessionContext,
     routes: &Routes,
@@ -159,7 +165,9 @@ fn refused_flush(
     user.check(command, args.from(1)).err().map(|denial| client_refusal(&user, &denial))
 }
 
-/// With zero trust, a script that is loaded at a node is meant for the crash-tolerant classes, if there are any.
+/// Whether `SCRIPT` leaves out `group`. In zero-trust mode a node cannot write to a Byzantine-tolerant group
+/// on its own. So a script that is loaded at a node goes only to the crash-tolerant classes, if there are
+/// any.
 fn skips_scripts(context: &SessionContext, routes: &Routes, group: GroupId) -> bool {
     let is_open =
         |class: &Class| class.state == ClassState::Active && !class.protocol.capabilities().is_byzantine();
@@ -168,12 +176,13 @@ fn skips_scripts(context: &SessionContext, routes: &Routes, group: GroupId) -> b
         && routes.router.classes().iter().any(is_open)
 }
 
-/// The keys of `group`, which come first.
+/// The leading entries of `keys` that belong to `group`.
 fn keys_of(keys: &[(GroupId, u32)], group: GroupId) -> &[(GroupId, u32)] {
     &keys[..keys.partition_point(|(other, _)| *other == group)]
 }
 
-/// Draws one of some neighbouring groups, weighted by their numbers of keys. A group of unknown size counts like the largest.
+/// Draws one of `DRAWN_MAX` consecutive groups from a random start, weighted by their numbers of keys. A
+/// group of unknown size counts like the largest.
 fn draw(routes: &Routes, random: &mut Prng) -> GroupId {
     let start = GroupId(random.below(routes.router.catalog().next_group.0.into()) as u32);
     let groups = routes

@@ -15,13 +15,15 @@ use quorate_resp::reply::Version;
 pub(crate) struct Settings {
     pub version: Version,
     pub database: u8,
-    /// Whether its last `CLIENT ORDER` was `RELAXED`.
+    /// Whether its last `CLIENT ORDER` was `RELAXED`. `None` if it sent none, so that its user's setting
+    /// applies.
     pub chosen_order: Option<bool>,
     pub read_mode: ReadMode,
-    /// The connection's last command for a group before `read_mode` was set.
+    /// The number of the connection's last command for a group before `read_mode` was set.
     pub read_mode_after: u64,
 }
 
+/// The state of the connection's input.
 #[derive(Debug, Default)]
 pub(crate) struct Input {
     /// The name of the last command that was recognised.
@@ -37,7 +39,9 @@ pub(crate) struct Input {
 /// What later commands must know about earlier ones, to take effect after them.
 #[derive(Debug)]
 pub(crate) struct InFlight {
+    /// The connection's newest read and write, and their group.
     pub sequence: Sequence,
+    /// The connection's writes, for `WAIT`.
     pub written: Written,
     pub(super) partitions: Partitions,
 }
@@ -48,6 +52,7 @@ pub(crate) struct Current {
     /// Set if the command spans groups, and is partly submitted.
     pub span: Option<Box<Span>>,
     pub blocked: Option<Box<Blocked>>,
+    /// Set while a command that is too large for one log entry is sent in chunks.
     pub upload: Option<Box<Upload>>,
     /// How many chunks an upload may have in flight. The next upload begins with the same number.
     pub window: u64,
@@ -55,14 +60,16 @@ pub(crate) struct Current {
     pub census: Option<u64>,
 }
 
+/// The state of the connection's `WATCH` commands.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    /// The token of the last `WATCH`; 0 if nothing is watched.
+    /// The number by which the store knows the last `WATCH`; 0 if nothing is watched.
     pub token: u64,
     /// Where the last `WATCH` went, and `Groups::version` at that time. Stale while nothing is watched.
     pub destination: Option<(Destination, u64)>,
-    /// `Output::planned` before the first `WATCH` that is in force, and after the last one that went into the log.
+    /// The connection's command count (`Output::planned`) before the first `WATCH` that is in force.
     pub before_first: u64,
+    /// The same count after the last `WATCH` that went into the log.
     pub after_last: u64,
 }
 

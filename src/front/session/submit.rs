@@ -1,5 +1,9 @@
-//! Adds a command to the read batch or the write batch of its group, by the ordering rules in the crate's
-//! documentation, and tells the `Reply` agent where its reply will be.
+//! Adds a command to the read batch or the write batch of its group, and adds a *plan*, which tells the
+//! `Reply` agent where the reply will be.
+//!
+//! The choice keeps each connection's commands in order, by the rules in the crate's documentation. A read
+//! behind an unanswered write goes into the write batch. A write behind unanswered reads moves them into the
+//! write batch, or waits for them. A *run* is one call of `Session::run`.
 
 use super::groups::{self, Handle};
 use super::{CommandCounts, Session, SessionContext, Stop, upload};
@@ -21,10 +25,12 @@ use std::iter::once;
 /// A command for the store, without its arguments.
 #[derive(Clone, Copy)]
 pub(crate) struct Submission {
+    /// The destination: a group, or a class's coordinator.
     pub handle: Handle,
     pub op: Op,
-    /// Its `batch_bytes`.
+    /// Its encoded size in a batch.
     pub bytes: usize,
+    /// Upper bounds on how much it adds to the store, and on the size of its reply.
     pub cost: Cost,
     /// Whether it is one part of a command that spans groups.
     pub is_part: bool,
@@ -37,7 +43,11 @@ pub(crate) enum Refusal {
 }
 
 impl Session {
-    /// Adds a command to the read batch or the write batch of its group. After an error nothing has been added.
+    /// Adds a command to the read batch or the write batch of its group. After an error nothing has been
+    /// added.
+    ///
+    /// A large command goes to `upload`. For any other, this checks the connection's order, the space for the
+    /// reply, the limit on commands in flight and the memory quota, and then chooses the batch.
     #[inline]
     pub(super) fn submit<'a>(
         &mut self,
@@ -61,7 +71,7 @@ impl Session {
             return Err(Refusal::Wait(Stop::Waiting));
         }
         self.check_reply_space(context, handle, cost.reply).map_err(Refusal::Wait)?;
-        let (mode, is_logged) = self.choose_way(&context.groups[handle], op, counts.answered)?;
+        let (mode, is_logged) = self.choose_read_path(&context.groups[handle], op, counts.answered)?;
         let is_sampled = context.groups[handle].samples_reads
             && !is_logged
             && !self.login.is_console
@@ -195,7 +205,7 @@ impl Session {
         let Submission { handle, op, cost, is_part, .. } = submission;
         self.output.planned += 1;
         if let Some(account) = &self.login.scope {
-            // No plan refers to its reply.
+            // `Op::Scope` carries the user's access rules to the store. No plan refers to its reply.
             context.groups.add(handle, kind, Op::Scope, 0, Cost::default(), once(&account.scope[..]));
         }
         let (batch, first) = context.groups.add(handle, kind, op, self.flags() | flags, cost, args.clone());
@@ -249,8 +259,9 @@ impl Session {
         Ok(())
     }
 
-    /// The second half of the limit on commands in flight is for connections that have none. A pipeline waits for its replies instead,
-    /// so that a bulk load neither fails when a disk pauses nor shuts other clients out.
+    /// Decides about a command once half of the limit on commands in flight is used. The second half is for
+    /// connections that have none in flight. A pipeline (`can_wait`) waits for its replies instead, so that a
+    /// bulk load neither fails when a disk pauses nor shuts other clients out.
     #[cold]
     pub(super) fn admit_near_limit(
         context: &mut SessionContext,

@@ -1,7 +1,8 @@
 //! [`Subscribers`]: the subscriptions of one front end's connections, and the messages on their way to them.
 //!
-//! Messages are gathered per connection during a turn, and then become *plans*, the entries of the
-//! connection's reply queue. So they keep their place among its replies.
+//! Messages come from the *hub*, which the node's front ends share. They are gathered per connection during a
+//! *turn*, one pass of the front end's loop, and then become *plans*, the entries of the connection's reply
+//! queue. So they keep their place among its replies.
 //!
 //! A subscriber's connection is closed in these cases:
 //!
@@ -41,11 +42,14 @@ const STEP_WORK: usize = 64;
 
 struct Subscriber {
     flow: Arc<Flow>,
-    /// By `Topic`. Invariant: not all are empty.
+    /// The subscribed channels, patterns and shard channels, indexed by `Topic`. Invariant: not all are
+    /// empty.
     names: [SortedSet<Bytes>; 3],
     /// Messages that are not yet plans: first `parts`, then `small`.
     parts: VecDeque<Bytes>,
+    /// Short messages, copied into one buffer.
     small: Vec<u8>,
+    /// The total length of `parts` and `small`.
     bytes: u64,
     /// The groups other than group 1 whose scripts or transactions have published to it.
     publishers: SortedSet<GroupId>,
@@ -86,6 +90,7 @@ pub(crate) struct Subscribers {
     by_conn: SortedMap<u32, Subscriber>,
     /// The connections that subscribe to each name, by `Topic`.
     by_name: [SortedMap<Bytes, SortedSet<u32>>; 3],
+    /// The memory that counts against `SUBSCRIBED_BYTES_MAX`.
     bytes: usize,
     /// Messages from the hub that are not yet delivered.
     pub messages: VecDeque<Message>,
@@ -251,7 +256,8 @@ struct Delivery<'a> {
 impl Delivery<'_> {
     fn try_pattern(&mut self, message: &Message, name: &[u8], conn_ids: &SortedSet<u32>) {
         let pattern = Pattern::new(name);
-        // An application that subscribes to `*` expects only its own messages.
+        // The node's own announcements go only to patterns that begin with `+`, because an application that
+        // subscribes to `*` expects only its own messages.
         if pattern.matches(&message.channel) && (name.starts_with(b"+") || !message.is_announcement()) {
             self.send(message, Some(name), conn_ids);
         } else if pattern.is_too_costly() {
@@ -316,7 +322,8 @@ fn encode_header(topic: Topic, pattern: Option<&[u8]>, version: Version) -> Byte
     bytes.into()
 }
 
-/// All subscribers share this part, so a long message takes its memory once however many patterns match it.
+/// Encodes the channel and the payload, which end a message. All subscribers share this part, so a long
+/// message takes its memory once however many patterns match it.
 fn encode_tail(channel: &[u8], payload: &[u8]) -> Bytes {
     let mut bytes = Vec::with_capacity(48 + channel.len() + payload.len());
     let mut out = Writer::new(&mut bytes, Version::Resp2);

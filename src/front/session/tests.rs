@@ -342,8 +342,8 @@ fn a_protocol_error_is_reported_and_ends_the_connection() {
     assert_eq!(client.run(b"PING\r\n").commands, 0);
 }
 
-/// Otherwise a later command would be answered first, or the reply would be looked for in a batch that is
-/// finished.
+/// A TTL command that bypassed the log could be answered after a later command, or its reply could be looked
+/// for in a batch that is finished.
 #[test]
 fn ttl_commands_go_through_the_log_in_order() {
     let mut client = Client::with(Options { batch_bytes_max: 20, ..Options::at("unused") });
@@ -366,7 +366,7 @@ fn a_browser_that_is_made_to_talk_to_this_port_gets_nothing_done() {
     }
 }
 
-/// Otherwise one client could get everybody's writes refused.
+/// If it reserved memory, one client could get everybody's writes refused.
 #[test]
 fn a_setrange_beyond_the_size_limit_reserves_no_memory() {
     let mut client = Client::new();

@@ -1,12 +1,14 @@
-//! Stages a command that does not fit a log entry: sends it in chunks, and then one `STAGED` that runs it
-//! (`resp::blob`).
+//! *Stages* a command that does not fit a log entry: uploads it in chunks, and then sends one `STAGED`
+//! command that runs it (`resp::blob`).
 //!
 //! The command stays at the front of the connection's input meanwhile, and each attempt to submit it sends
 //! further chunks. Only a window of chunks is in flight, so the commands of other clients pass between them.
 //! Nothing has an effect before `STAGED`.
 //!
-//! A full group must still answer the retry of a `ONCE`. That takes only the hash of the large values, so a
-//! *lookup* leaves them out. It sends one byte of each of their chunks, which spreads the hashing over turns.
+//! A group at its memory quota must still answer the retry of a `ONCE` that it has executed. To recognise the
+//! retry it needs only the hash of the large values, so the front end sends a *lookup*: the command without
+//! those values. A lookup still sends one byte for each of their chunks, so that the window paces the hashing
+//! and no single pass of the event loop hashes everything.
 
 use super::groups::Handle;
 use super::retries::warn_of_retry;
@@ -52,7 +54,8 @@ pub(crate) struct Upload {
     growth: u64,
     /// Whether the command runs in a full store, so that its chunks must be admitted too.
     may_pass_limit: bool,
-    /// The connection's `planned` before the chunk at which sending began or began again, and that chunk's index.
+    /// The connection's command count (`Output::planned`) before the chunk at which sending began or began
+    /// again, and that chunk's index.
     start: (u64, usize),
     /// How often the upload has gone back to that chunk.
     retries: u32,
@@ -69,10 +72,11 @@ struct Layout {
     values: Vec<(usize, Range<usize>)>,
     /// The encoded command, with references in place of those values.
     body: Vec<u8>,
-    /// The command cannot run, and its references are empty.
+    /// The command is only a lookup: it must not run, and its references are empty.
     is_lookup: bool,
 }
 
+/// The text of an error reply.
 type Refused = Cow<'static, str>;
 
 /// Whether a command must be staged. `bytes` is its `batch_bytes`.
@@ -82,6 +86,8 @@ pub(crate) fn is_large<'a>(bytes: usize, args: &(impl Iterator<Item = &'a [u8]> 
 }
 
 impl Layout {
+    /// Cuts a command into chunks. `is_full` means that the group has reached its memory quota, which makes a
+    /// `ONCE` a lookup.
     fn of(op: Op, flags: u8, args: &[&[u8]], is_full: bool) -> Result<Layout, Refused> {
         let name = args.first().filter(|_| op == Op::Once).and_then(|name| Name::decode(name));
         let (inner, first) = name.map_or((op, 0), |name| (name.op, 1));
@@ -121,7 +127,8 @@ impl Layout {
         Ok(out)
     }
 
-    /// What stands in the body for `arg`, which lies at `offset` of the argument at `index`.
+    /// Returns what the body holds for `arg`: the argument itself, or a reference if it is a large value,
+    /// whose chunks are then listed. `arg` lies at `offset` of the command's argument at `index`.
     fn argument<'a>(
         &mut self,
         (index, offset): (usize, usize),
@@ -224,7 +231,8 @@ impl Session {
         match outcome {
             Ok(()) => context.counters.staged += 1,
             Err(Refusal::Wait(_)) => self.current.upload = Some(upload),
-            // A non-member learns only now that the group is full.
+            // A node without a replica learns only now that the group is full, and starts again with a
+            // lookup.
             Err(Refusal::Error(ref error))
                 if error.starts_with("OOM") && command.op == Op::Once && !upload.layout.is_lookup =>
             {

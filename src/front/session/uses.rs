@@ -15,13 +15,15 @@ use quorate_resp::coordination::locks;
 
 /// A key is reported once in each period.
 const PERIOD_NANOSECONDS: u64 = 1_000_000_000;
+/// The size of the table in `Uses`.
 const CELLS: usize = 1 << 18;
 
-/// By the hash of a key, the last report. Empty until there is one.
+/// A table of recent reports, indexed by the hash of a key (see `cell`). Empty until the first report.
 #[derive(Default)]
 pub(super) struct Uses(Vec<u32>);
 
-/// The cell of a key, and its value during this period. The periods of keys begin at different times.
+/// A key's index in the table, and the value that marks it as reported in the current period. The periods of
+/// keys begin at different times.
 fn cell(now: Instant, key: &[u8]) -> (usize, u32) {
     let hash = locks::of_key(key, false) >> 1;
     (
@@ -31,6 +33,7 @@ fn cell(now: Instant, key: &[u8]) -> (usize, u32) {
 }
 
 impl Uses {
+    /// Whether a read has a key that was not reported in this period.
     #[inline(never)]
     pub fn is_due<'a>(&self, now: Instant, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> bool {
         !op.key_access().is_empty()
@@ -44,7 +47,8 @@ impl Uses {
 }
 
 impl SessionContext {
-    /// Call it just before a read that `is_due` is added to the batch of `kind`. If it cannot be reported now, the next read is due too.
+    /// Reports the keys of a read for which `is_due` holds. Call it just before the read is added to the
+    /// batch of `kind`. If the keys cannot be reported now, the next read is due too.
     #[inline(never)]
     pub(super) fn report_use<'a>(
         &mut self,
@@ -58,6 +62,7 @@ impl SessionContext {
         }
     }
 
+    /// Submits a `TOUCH` of the keys. Returns false if there is no space or no leader.
     fn touch(&mut self, handle: Handle, keys: &[&[u8]]) -> bool {
         // Leave the space that `has_space` has promised to the read itself. Also, reports that cannot commit
         // must not crowd out commands.

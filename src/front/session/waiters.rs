@@ -1,7 +1,8 @@
-//! [`Waiters`]: the blocked connections of one front end, and the timers of those that are parked. A parked one costs a turn nothing.
+//! [`Waiters`]: the blocked connections of one front end, and the timers of those that are parked. A *parked* connection does not run until it is woken or its timer expires, so it costs the event loop nothing.
 //!
-//! Blocked reads take nothing away, so a change of a key wakes all of them. They are listed here from before their first attempt, so no
-//! change goes unnoticed. Blocked pops take turns (`hub::Queues`).
+//! Blocked reads take nothing away, so a change of a key wakes all of them. They are listed here before the
+//! command is first tried, so no change goes unnoticed. Blocked pops are woken one at a time, in order
+//! (`hub::Queues`).
 
 use crate::shared::hub::Hub;
 use quorate_core::base::{Instant, SortedMap, SortedSet};
@@ -10,15 +11,17 @@ use quorate_core::base::{Instant, SortedMap, SortedSet};
 struct Waiter {
     /// The hashes of a read's keys.
     keys: SortedSet<u64>,
+    /// One of the keys has changed since the last `take_change`.
     has_changed: bool,
-    /// An attempt has found nothing. Only then is the client reported as blocked, so any command sent after
-    /// seeing that is ordered after the attempt.
+    /// Whether the client is reported as blocked. That begins only once the store has found nothing for it,
+    /// so any command that is sent after seeing the report is ordered after the blocked one.
     is_shown: bool,
 }
 
 #[derive(Default)]
 pub(crate) struct Waiters {
     by_conn: SortedMap<u32, Waiter>,
+    /// Pairs of a key's hash and a connection whose read waits for that key.
     by_key: SortedSet<(u64, u32)>,
     /// Invariant: `parked` and `timers` have the same pairs.
     parked: SortedMap<u32, Instant>,
@@ -46,6 +49,7 @@ impl Waiters {
         self.by_conn.insert(conn_id, Waiter { keys, ..Waiter::default() });
     }
 
+    /// Starts reporting the client as blocked.
     pub fn show(&mut self, hub: &Hub, conn_id: u32) {
         if let Some(waiter) = self.by_conn.get_mut(&conn_id).filter(|waiter| !waiter.is_shown) {
             waiter.is_shown = true;

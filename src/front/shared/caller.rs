@@ -14,6 +14,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 /// The number of calls that may wait for one shard. Further calls fail with [`Failure::Overloaded`].
 pub(crate) const CALLS_MAX: usize = 1024;
 
+/// Receives the outcome of a call.
 pub(crate) type Callback = Box<dyn FnOnce(Result<Replies, Failure>) + Send>;
 
 pub(crate) struct Call {
@@ -24,7 +25,7 @@ pub(crate) struct Call {
     pub callback: Callback,
 }
 
-/// A handle to the exchange for other threads. All clones are equivalent.
+/// Lets other threads submit batches to the shards, as a front end does. All clones are equivalent.
 #[derive(Clone)]
 pub struct Caller {
     /// One for each shard, followed by one for a coordinator.
@@ -32,7 +33,7 @@ pub struct Caller {
     map: ShardMap,
 }
 
-/// A queue of calls, and the doorbell of the thread that empties it.
+/// A queue of calls, and the doorbell that wakes the thread which empties it.
 type Mailbox = (SyncSender<Call>, Arc<dyn Doorbell>);
 
 impl Caller {

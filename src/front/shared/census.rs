@@ -1,4 +1,4 @@
-//! [`Census`]: the connections of all shards. A shard describes its own only when another asks, so commands pay nothing for it.
+//! [`Census`]: the connections of all shards, for `CLIENT LIST` and `CLIENT KILL`. A shard describes its own only after another has made a numbered *request*, so ordinary commands pay nothing for it.
 
 use quorate_core::base::{SharedCounter, SortedSet, lock};
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ pub(crate) struct Shard {
     pub connections: Arc<[Connection]>,
     /// The ids of the connections that the shard is to close.
     pub killed: SortedSet<u64>,
-    /// Settings that were reloaded.
+    /// Reloaded settings that the shard is to apply.
     pub options: Option<crate::options::Options>,
 }
 
@@ -37,6 +37,7 @@ impl Census {
         }
     }
 
+    /// Whether all shards other than `asking` have answered this request.
     pub fn has_answers(&self, request: u64, asking: u8) -> bool {
         (0..).zip(&self.shards).all(|(at, shard)| at == asking || request <= lock(shard).answered)
     }

@@ -1,4 +1,4 @@
-//! [`Cursors`]: the open cursors of aggregations. Any connection of the node can read one.
+//! [`Cursors`]: the open cursors of `FT.AGGREGATE`. Any connection of the node can read one, if it has the same *scope*: the encoded name and access rules of the user who opened it.
 
 use quorate_core::base::{Instant, Prng, SortedMap};
 use quorate_resp::acl::{Table, decode_list};
@@ -13,13 +13,15 @@ const BYTES_MAX: usize = 256 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Cursors(SortedMap<u64, (Instant, usize, Option<u64>, Cursor)>);
 
-/// When the user of a `SCOPE` was created. A new user can have the name and the rules of a deleted one, and so an equal scope.
+/// When the user of a scope was created. A new user can have the name and the rules of a deleted one, and so
+/// an equal scope.
 fn creation(users: &Table, scope: &[u8]) -> Option<u64> {
     let name = decode_list(Frames::new(scope).next()?.args().next()?)?.next()?;
     users.find(name).map(|account| account.created)
 }
 
 impl Cursors {
+    /// Stores a cursor, and returns its id.
     pub fn keep(&mut self, now: Instant, users: &Table, mut cursor: Cursor) -> Result<u64, String> {
         self.0.retain(|_, (deadline, ..)| now < *deadline);
         let bytes = cursor.scope.len()
@@ -30,8 +32,8 @@ impl Cursors {
                 "ERR a node keeps at most {CURSORS_MAX} cursors with {BYTES_MAX} bytes; end unused ones with FT.CURSOR DEL"
             ));
         }
-        // Ids are random, so that one from another node or from before a restart finds nothing. They fit a
-        // double.
+        // Ids are random, so that one from another node or from before a restart finds nothing. They have 52
+        // bits, so that clients can hold them in a double.
         let mut random = Prng::from_seed(now.0);
         while cursor.id == 0 || self.0.contains_key(&cursor.id) {
             cursor.id = random.next_u64() >> 12;

@@ -1,8 +1,8 @@
 //! Chooses the node that Sentinel clients are sent to. `session::local::sentinel` has the commands.
 //!
-//! A class's *master* is the leader of its first group. Any node serves any key, so without a usable leader
-//! another node is named, by a rule that gives the same answer on all nodes. The nodes learn each other's
-//! health from a [`Report`] in their heartbeats.
+//! Each class is a Sentinel *service*. Its *master* is the leader of its first group. Any node serves any
+//! key, so without a usable leader another node is named, by a rule that gives the same answer on all nodes.
+//! The nodes learn each other's health from a [`Report`] in their heartbeats.
 //!
 //! Clients check that the named node calls itself a master, which normally only the leader of group 1 does.
 //! So a node that Sentinel clients have asked reports the other nodes that it names, its *stand-ins*, and
@@ -57,6 +57,7 @@ pub struct Report {
     pub(crate) is_master: bool,
     /// It has answered a Sentinel client recently.
     pub(crate) is_asked: bool,
+    /// The nodes that it names as masters although they do not lead group 1.
     pub(crate) stand_ins: NodeSet,
 }
 
@@ -94,6 +95,7 @@ impl Nodes<'_> {
         node == self.me || !self.unlinked.or(self.routes.front_ends.split_state().apart()).contains(node)
     }
 
+    /// Whether this node was removed, has stopped serving reads, or is repairing group 1.
     fn has_failed(&self) -> bool {
         let front_ends = &self.routes.front_ends;
         front_ends.is_removed()
@@ -111,6 +113,7 @@ impl Nodes<'_> {
         u8::try_from(leader).ok().filter(|_| has_one).map(NodeId)
     }
 
+    /// The leader of the default class.
     fn first_leader(&self) -> Option<NodeId> {
         self.leader(self.routes.router.class_of(b""))
     }
@@ -135,6 +138,7 @@ pub struct Health {
 struct State {
     /// The newest report of each linked node, and of this one. Earlier releases send none.
     reports: SortedMap<NodeId, Report>,
+    /// When a Sentinel client last asked this node for a master.
     asked_at: Option<Instant>,
     /// Some node has answered a Sentinel client since this one started.
     is_in_use: bool,
@@ -148,6 +152,9 @@ impl State {
         }
     }
 
+    /// Chooses among the ready nodes. It prefers, in this order: the class's leader, a node that is not
+    /// avoided, one with a replica, and the default class's leader. `None` if this node is cut off or
+    /// removed.
     fn master<'a>(&self, nodes: &Nodes<'a>, class: &Class) -> Option<&'a Member> {
         let (group, front_ends) = (class.first_group, &nodes.routes.front_ends);
         let (view, split_state) = (nodes.routes.groups.get(&group)?, front_ends.split_state());
@@ -210,9 +217,10 @@ impl Discovery {
     }
 }
 
+/// The master that was last announced for a service.
 struct Announced {
     master: Member,
-    /// Since when another node is named.
+    /// Since when the master has differed from the announced one.
     outdated_since: Option<Instant>,
 }
 
@@ -283,13 +291,15 @@ impl MasterWatch {
         Some(Message { topic: Topic::Channel, channel, payload, group: GROUP_ONE })
     }
 
-    /// Most Sentinel clients look for another node only when their connection breaks.
+    /// Closes all client connections once this node has been failing for `DISCONNECT_AFTER`, because most
+    /// Sentinel clients look for another node only when their connection breaks.
     fn disconnect_if(&mut self, is_failing: bool, now: Instant, routes: &Routes) {
         if !is_failing {
             (self.failing_since, self.has_disconnected) = (None, false);
         } else if self.failing_since.get_or_insert(now).after(DISCONNECT_AFTER) <= now {
             self.failing_since = Some(now);
-            // Clients may return to a node that is cut off, for its stale reads and eventual classes.
+            // Disconnect only once, because clients may return on purpose to a node that is cut off, for its
+            // stale reads and eventually consistent classes. A removed node keeps disconnecting.
             if !std::mem::replace(&mut self.has_disconnected, true) || routes.front_ends.is_removed() {
                 routes.front_ends.discovery().disconnections.add(1);
                 routes.front_ends.wake();

@@ -21,6 +21,7 @@ pub struct FrontEnds {
     open: SharedCounter,
     /// The last client id, which is also the number of connections that were ever served.
     last_id: SharedCounter,
+    /// The number of connections that were refused.
     refused: SharedCounter,
     /// How many shards have answered and closed all their connections after the node began to drain.
     drained: SharedCounter,
@@ -28,6 +29,7 @@ pub struct FrontEnds {
     /// cluster.
     closed: SharedCounter,
     removed: SharedCounter,
+    /// The groups that this node cannot follow.
     outages: Latest<Outages>,
     /// 1 while healing has stopped the reads of clients. `rate_limited` is 1 while it limits their rate.
     reads_stopped: SharedCounter,
@@ -41,8 +43,9 @@ pub struct FrontEnds {
     users: Users,
     latencies: Arc<Latencies>,
     statistics: Arc<Statistics>,
-    /// See [`FrontEnds::console_secret`].
+    /// The secret by which the node's web console identifies its connections ([`FrontEnds::console_secret`]).
     console_secret: Arc<std::sync::OnceLock<String>>,
+    /// The connections of all shards, for `CLIENT LIST`.
     census: Arc<Census>,
     pub(crate) cursors: Arc<Mutex<super::cursors::Cursors>>,
     split_state: Arc<SplitState>,
@@ -52,15 +55,18 @@ pub struct FrontEnds {
     replications: Arc<Mutex<SortedMap<GroupId, Weak<Mutex<Replication>>>>>,
 }
 
+/// The counters of one front end.
 #[derive(Debug, Default)]
 struct Traffic {
-    /// Each unauthenticated connection of this front end holds a clone.
+    /// Each unauthenticated connection of this front end holds a clone, so the reference count is their
+    /// number.
     unauthenticated: Arc<()>,
     /// How many of those connections other front ends have asked it to close.
     displacements: SharedCounter,
     commands: SharedCounter,
     bytes_in: SharedCounter,
-    /// The first new group of the resize for which the shard has paused.
+    /// Identifies the resize for which the front end has paused and has no commands in flight, by its first
+    /// new group; 0 for none.
     paused: SharedCounter,
 }
 
@@ -110,7 +116,8 @@ impl FrontEnds {
         &self.transactions
     }
 
-    /// Where a new replica of an eventual group publishes how far its writes have spread, until it drops the value.
+    /// Registers a new replica of an eventually consistent group. The replica publishes in the result how far
+    /// its writes have spread, until it drops it.
     pub fn add_replication(&self, group: GroupId) -> Arc<Mutex<Replication>> {
         let (shared, mut all) = (Arc::default(), lock(&self.replications));
         if all.len().is_power_of_two() {
@@ -207,7 +214,7 @@ impl FrontEnds {
     pub(crate) fn census(&self) -> &Census {
         &self.census
     }
-    /// Where a new replica reports what `INFO` shows, until it drops the value.
+    /// Registers a new replica. It reports its statistics for `INFO` to the result, until it drops it.
     pub fn observer(&self, group: GroupId) -> Arc<dyn quorate_resp::statistics::Observer> {
         self.statistics.observer(group)
     }
@@ -268,7 +275,8 @@ impl FrontEnds {
     pub(crate) fn next_id(&self) -> u64 {
         self.last_id.add(1) + 1
     }
-    /// Each shard calls this once. Returns whether it was the last.
+    /// Each shard calls this once, when it has closed all its connections during a shutdown. Returns whether
+    /// it was the last.
     pub(crate) fn finish_drain(&self) -> bool {
         self.drained.add(1) + 1 == self.count() as u64
     }
@@ -281,11 +289,12 @@ impl FrontEnds {
     pub(crate) fn set_paused(&self, shard: u8, first_new: u32) {
         self.traffic[usize::from(shard)].paused.set(first_new.into());
     }
-    /// Whether no command is in flight for the class whose resize has this first new group.
+    /// Whether all front ends have paused for a resize, and have no command in flight for its class.
+    /// `first_new` is the first group that the resize creates.
     pub fn has_paused(&self, first_new: u32) -> bool {
         self.traffic.iter().all(|shard| shard.paused.get() == u64::from(first_new))
     }
-    /// Makes every front end take a turn.
+    /// Wakes every front end.
     pub fn wake(&self) {
         (0..self.count()).for_each(|shard| self.hub.ring(shard as u8));
     }

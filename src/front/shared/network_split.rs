@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 #[derive(Clone, Debug, Default)]
 pub struct Availability {
     /// The group's voters. Those of group 1 can change without a new `GroupView`, so [`SplitState`] does not
-    /// use them.
+    /// use this field for group 1.
     pub voters: NodeSet,
     /// The fewest voters that can make a quorum.
     pub quorum: usize,
@@ -44,9 +44,11 @@ pub struct SplitState {
     queued: SharedCounter,
     /// 1 once a client has asked for queued writes.
     requested: SharedCounter,
+    /// The groups that have queued writes.
     groups: Mutex<BTreeSet<GroupId>>,
     /// The size of `short_of_regions`. While it is 0, nobody takes that lock.
     short: SharedCounter,
+    /// The groups that need a quorum of regions, and have too few regions on this node's side.
     short_of_regions: Mutex<BTreeSet<GroupId>>,
     queue: OnceLock<Submit>,
 }
@@ -97,11 +99,12 @@ impl SplitState {
     pub(crate) fn apart(&self) -> NodeSet {
         NodeSet(self.apart.get())
     }
-    /// Whether a link to the other side is up again. Sides are derived from heartbeats, so they show this
-    /// only later.
+    /// Whether a link to the other side is up again, so that the split is probably ending. Sides are derived
+    /// from heartbeats, so they show this only later.
     pub(crate) fn is_mending(&self, unlinked: NodeSet) -> bool {
         !self.apart().without(unlinked).is_empty()
     }
+    /// Whether this node's side has no quorum of the group.
     pub(crate) fn is_cut_off(&self, group: GroupId, view: &GroupView) -> bool {
         let Availability { voters, quorum, .. } = view.availability;
         match group {

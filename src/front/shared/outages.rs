@@ -34,6 +34,8 @@ impl Outages {
     }
 }
 
+/// Whether this node's side of a network split cannot serve the group. An eventually consistent group needs
+/// only one voter there.
 pub(super) fn lacks_quorum(split_state: &SplitState, group: GroupId, view: &GroupView) -> bool {
     match view.availability.is_eventual {
         true => view.availability.voters.without(split_state.apart()).is_empty(),
@@ -43,6 +45,7 @@ pub(super) fn lacks_quorum(split_state: &SplitState, group: GroupId, view: &Grou
 
 /// Detects outages, and publishes them to the front ends.
 pub struct OutageWatch {
+    /// How long a failure must last to count as an outage.
     duration_min: Duration,
     failing_since: BTreeMap<GroupId, Instant>,
     published: Outages,

@@ -82,7 +82,7 @@ pub struct Failures {
     pub writes: u64,
     /// The detail of the newest failed write: whose quota it was, or the error's code.
     pub detail: String,
-    /// [`Totals::writes`] at that time.
+    /// The group's number of served writes ([`Totals::writes`]) at the time of the newest failed write.
     pub served_writes: u64,
 }
 

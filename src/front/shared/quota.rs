@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 const SECOND: u64 = 1_000_000_000;
 
+/// Whose usage a meter counts. `Group` stands for a class.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Subject {
     User,
@@ -57,6 +58,7 @@ struct Rates {
 struct Bucket(u64);
 
 impl Bucket {
+    /// How long until the bucket is full again, in nanoseconds. At one second it is empty.
     fn debt(self, now: Instant) -> u64 {
         self.0.saturating_sub(now.0)
     }
@@ -90,7 +92,7 @@ impl Meter {
     }
 
     /// Charges one command of this size, or fails and charges nothing. The command may be larger than the
-    /// remaining allowance. `client` is given for a class.
+    /// remaining allowance. For a class's meter, `client` identifies the client whose fair share is charged.
     pub fn charge(&self, quota: &Quota, client: Option<u64>, bytes: u64, now: Instant) -> Result<(), String> {
         let Some(mut rates) = self.rates(quota) else { return Ok(()) };
         let Rates { limits, buckets, clients, pruned_at } = &mut *rates;

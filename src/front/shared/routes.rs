@@ -27,7 +27,8 @@ pub struct GroupView {
     pub is_member: bool,
     /// The leader, as far as this node knows; 0 for none.
     pub leader: SharedCounter,
-    /// See [`Facts::replicas`](crate::Facts::replicas).
+    /// How many replicas exchange messages with each other for each batch; 0 if only a leader sends to the
+    /// others.
     pub replicas: SharedCounter,
     /// The size of the group's data.
     pub extent: Extent,
@@ -45,7 +46,8 @@ pub struct GroupView {
     pub repairing: SharedCounter,
     /// The facts that decide how the group is served during a network split.
     pub availability: Availability,
-    /// Set if the node adapts.
+    /// The batching settings that adaptation chooses, and the counts that it needs. Set only if adaptation is
+    /// on.
     pub tuning: Option<Arc<Tuning>>,
     /// Set if replies wait for confirmation by other replicas. Reads then go through the log.
     pub verification: Option<Verification>,

@@ -1,4 +1,4 @@
-//! [`Setting`]: what `CONFIG SET` can change. Group 1 keeps the values beside the users, and each node applies them with the table.
+//! [`Setting`]: what `CONFIG SET` can change. Group 1 stores the values in the table of users, and each node applies them when it gets a new table.
 
 use super::hub::{Hub, Notifications};
 use super::latencies::{ENTRIES_MAX, Latencies};

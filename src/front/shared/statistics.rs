@@ -11,21 +11,25 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 const CODES_MAX: usize = 128;
 const CODE_BYTES_MAX: usize = 32;
 
+/// For each database, the number of keys and the number of those that expire.
 type SharedSizes = [[AtomicU64; 2]; database::COUNT];
 
 #[derive(Debug)]
 pub(crate) struct Statistics {
+    /// Key hits, misses, expirations and evictions, indexed by `Count`.
     counts: [AtomicU64; 4],
     pub bytes_out: AtomicU64,
     pub storage: OnceLock<Arc<dyn super::storage::StorageSource>>,
-    /// By `Local`.
+    /// The calls of each command that the front end answers itself, indexed by `Local`.
     local_calls: [AtomicU64; 64],
+    /// The number of error replies, by error code.
     errors: Mutex<SortedMap<String, u64>>,
     pub outcomes: super::outcomes::Outcomes,
     /// The sizes of the databases, only for replicas that have used a database other than 0.
     sizes: Mutex<SortedMap<GroupId, Weak<SharedSizes>>>,
 }
 
+/// Adds one replica's counts to the node's.
 struct Replica {
     node: Arc<Statistics>,
     group: GroupId,
@@ -106,7 +110,7 @@ impl Statistics {
         lock(&self.errors).clone()
     }
 
-    /// The sum over the replicas of these groups.
+    /// The sizes of the databases, summed over the replicas of the groups that `is_counted` accepts.
     pub fn sizes(&self, is_counted: impl Fn(GroupId) -> bool) -> Sizes {
         let mut sums = Sizes::default();
         for sizes in lock(&self.sizes).iter().filter(|it| is_counted(*it.0)).filter_map(|it| it.1.upgrade()) {

@@ -14,14 +14,19 @@ impl std::fmt::Debug for dyn StorageSource {
     }
 }
 
-/// Storage statistics. The metrics of the same names document the fields.
+/// The numbers of `INFO storage`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StorageFigures {
+    /// The estimated memory of the data that cannot be moved to disk.
     pub resident_bytes: u64,
+    /// The setting `store.ram_bytes`.
     pub ram_limit_bytes: u64,
+    /// The bytes of the long values that are cached in memory.
     pub cache_bytes: u64,
     pub cache_limit_bytes: u64,
+    /// The bytes of the files that hold long values.
     pub disk_bytes: u64,
     pub cache_hits: u64,
+    /// The number of values that were read from disk.
     pub cold_reads: u64,
 }

@@ -1,4 +1,8 @@
 //! [`Transactions`]: what the coordinators of a node share with its stores and its main thread.
+//!
+//! A *coordinator* runs transactions across partitions. A transaction has a *part* in each group that it
+//! uses, which is *open* until it is committed or aborted. Each group keeps a number, its *balance*, and the
+//! balances of a class sum to zero unless a read sees half of a transaction (`coordinator::listing`).
 
 pub use crate::batching::destination::Coordination;
 
@@ -11,8 +15,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-/// The maximum number of notices that wait for one coordinator. It learns of further ones when it renews its
-/// requests.
+/// The maximum number of notices that wait for one coordinator. It learns of further changes when it repeats
+/// its requests to the groups.
 const NEWS_MAX: usize = 4096;
 
 /// Tells a coordinator, from any thread, that it has work.
@@ -45,16 +49,18 @@ impl std::fmt::Debug for Signal {
 /// The node-wide state of transactions across partitions.
 #[derive(Debug, Default)]
 pub struct Transactions {
-    /// The groups whose local replicas have open transaction parts. An entry is valid while its token lives.
+    /// The groups whose local replicas have open transaction parts. An entry is valid while the result of
+    /// `announce` is kept.
     groups: Mutex<SortedMap<GroupId, Weak<()>>>,
     /// The signal of the coordinator that watches those groups.
     pub(crate) watcher: Mutex<Option<Arc<Signal>>>,
     /// The signals of all coordinators, by the prefix of their transaction ids.
     pub(crate) coordinators: Mutex<SortedMap<[u8; COORDINATOR_BYTES], Arc<Signal>>>,
-    /// The node sets it, because front ends do not know the store.
+    /// Runs a search command on an index that spans partitions. The node sets it, because this crate does not
+    /// depend on the store.
     pub scatter: OnceLock<Scatter>,
-    /// Each class whose balances did not sum to zero under a barrier, with that sum. The key is the class's
-    /// first group.
+    /// Each class whose balances did not sum to zero even while transactions were locked out, with that sum.
+    /// Later reads accept this sum too. The key is the class's first group.
     imbalances: Mutex<SortedMap<GroupId, u64>>,
     is_stopping: AtomicBool,
     running: AtomicUsize,

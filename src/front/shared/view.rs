@@ -32,7 +32,8 @@ pub struct Facts {
     pub committed: SharedCounter,
     /// The newest applied slot.
     pub applied: SharedCounter,
-    /// The size and contents of the store. `extent.memory` counts against the memory limit.
+    /// The sizes of the store and of its largest keys and values. `extent.memory` counts against the memory
+    /// limit.
     pub extent: Extent,
     /// The group's feature level as far as this node has applied the log; 0 while it is unknown.
     pub level: SharedCounter,
@@ -48,9 +49,10 @@ pub struct Facts {
     pub drain: SharedCounter,
     /// Bit `n` is set while this node has no link to node `n`.
     pub unlinked: SharedCounter,
-    /// Published by `Take`: open connections.
+    /// The number of open connections. The front end publishes it.
     pub connections: SharedCounter,
-    /// Published by `Take`: 1 when it is draining and every connection is answered and closed.
+    /// 1 once the node is shutting down and every connection is answered and closed. The front end publishes
+    /// it.
     pub drained: SharedCounter,
 }
 

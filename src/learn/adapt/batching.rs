@@ -1,9 +1,9 @@
 //! [`Tuner`]: a contextual bandit that chooses the linger time, pipeline depth and size of write batches.
 //!
 //! The cost of a setting is its mean latency divided by its throughput, which suits both open-loop and
-//! closed-loop load. A trial runs another setting for one measurement period. A host's speed drifts, so a
-//! trial is compared only with the periods of the best setting just before and after it. The context is the
-//! order of magnitude of the command rate, the command size and the latency.
+//! closed-loop load. A trial runs another setting for one measurement period, which lasts 250 ms or more. A
+//! host's speed drifts, so a trial is compared only with the periods of the best setting just before and
+//! after it. The context is the order of magnitude of the command rate, the command size and the latency.
 
 use quorate_core::base::SortedMap;
 
@@ -39,6 +39,7 @@ const LATENCIES_MIN: f32 = 32.0;
 /// error of one trial is about `NOISE`.
 const MARGIN: f32 = 0.1;
 const NOISE: f32 = 0.25;
+/// A setting is adopted only after at least this many trials.
 const TRIALS_MIN: u32 = 3;
 /// The number of periods between two trials. A trial lasts one period. The period after it is not measured,
 /// because batches of the trial are still in flight.
@@ -75,6 +76,7 @@ impl Period {
     fn mean_us(self) -> f32 {
         (self.latency_us as f32 / self.commands as f32).max(1.0)
     }
+    /// The logarithm of the mean latency divided by the throughput.
     fn cost(self) -> f32 {
         (self.mean_us() * self.seconds / self.commands as f32).ln()
     }
@@ -112,9 +114,11 @@ pub enum Decision {
     Recalled,
 }
 
+/// The results of one setting's trials in one context.
 #[derive(Clone, Copy, Default)]
 struct Arm {
     trials: u32,
+    /// The sum of the trials' gains over the best setting.
     gains: f32,
 }
 
@@ -130,14 +134,24 @@ impl Arm {
     }
 }
 
+/// What the tuner has learned about one context.
 #[derive(Default)]
 struct Learned {
+    /// The index in `SETTINGS` of the best setting so far.
     best: usize,
     arms: [Arm; SETTINGS.len()],
+    /// The number of periods spent in this context, which `FORGET_AFTER` limits.
     periods: u32,
+    /// Whether `Decision::Kept` has been reported.
     is_settled: bool,
 }
 
+/// What the tuner is measuring.
+///
+/// In a `Trial`, the setting `arm` runs, and `before` is the cost of the best setting just before it.
+/// `Control` follows, with the trial's cost in `during`. `Probation` follows an adoption: `previous` is the
+/// replaced setting, `previous_us` its mean latency, and `harms` counts the periods whose latency exceeded
+/// that by the factor `HARM`.
 #[derive(Clone, Copy)]
 enum Phase {
     /// The best setting has run for this many periods.
@@ -154,8 +168,8 @@ enum Phase {
         periods: u32,
     },
     Probation {
-        good: usize,
-        good_us: f32,
+        previous: usize,
+        previous_us: f32,
         periods: u32,
         harms: u32,
     },
@@ -164,9 +178,11 @@ enum Phase {
 /// The bandit of one class (a key prefix with its own protocol) on one node.
 pub struct Tuner {
     contexts: SortedMap<[u8; 3], Learned>,
+    /// The current context: the rounded `features` of the load.
     context: [u8; 3],
     phase: Phase,
-    open: Period,
+    /// The periods that have been merged so far, because they are too short to be measured alone.
+    merged: Period,
     /// The losses of trials that [`BUDGET`] has not covered yet. It is kept across contexts, so that trials
     /// cost no more under a shifting load.
     debt: f32,
@@ -178,7 +194,7 @@ impl Default for Tuner {
             contexts: [([0; 3], Learned::default())].into(),
             context: [0; 3],
             phase: Phase::Exploit(0),
-            open: Period::default(),
+            merged: Period::default(),
             // Delays the first trial until the budget covers a typical loss.
             debt: NOISE,
         }
@@ -194,14 +210,16 @@ impl Tuner {
         self.contexts.entry(self.context).or_default()
     }
 
-    /// Ends a period.
+    /// Adds the measurements of a period that has ended, and advances the phase. Returns a decision if one
+    /// was made.
     pub fn step(&mut self, period: Period) -> Option<Decision> {
-        self.open.add(period);
-        if COMMANDS_MIN <= self.open.commands && 1e6 * self.open.seconds < LATENCIES_MIN * self.open.mean_us()
+        self.merged.add(period);
+        if COMMANDS_MIN <= self.merged.commands
+            && 1e6 * self.merged.seconds < LATENCIES_MIN * self.merged.mean_us()
         {
             return None;
         }
-        let period = std::mem::take(&mut self.open);
+        let period = std::mem::take(&mut self.merged);
         let phase = std::mem::replace(&mut self.phase, Phase::Exploit(0));
         match phase {
             // A trial that stalls the load must not be repeated.
@@ -218,28 +236,31 @@ impl Tuner {
             Phase::Control { arm, before, during, .. } => {
                 return self.conclude(arm, (before + period.cost()) / 2.0 - during, period);
             }
-            Phase::Probation { good, good_us, periods, harms } => {
-                let harms = harms + u32::from(HARM * good_us < period.mean_us());
+            Phase::Probation { previous, previous_us, periods, harms } => {
+                let harms = harms + u32::from(HARM * previous_us < period.mean_us());
                 if 2 <= harms {
-                    let harmful = std::mem::replace(&mut self.learned().best, good);
+                    let harmful = std::mem::replace(&mut self.learned().best, previous);
                     self.reject(harmful);
                     return Some(Decision::Reverted {
-                        before_ms: good_us / 1e3,
+                        before_ms: previous_us / 1e3,
                         after_ms: period.mean_us() / 1e3,
                     });
                 } else if periods < PROBATION {
-                    self.phase = Phase::Probation { good, good_us, periods: periods + 1, harms };
+                    self.phase = Phase::Probation { previous, previous_us, periods: periods + 1, harms };
                 }
             }
         }
         None
     }
 
+    /// Rules out a setting in this context, and adds a large loss to `debt`.
     fn reject(&mut self, arm: usize) {
         self.learned().arms[arm] = Arm { trials: 1, gains: -1.0 };
         self.debt += 1.0;
     }
 
+    /// Ends a period of the best setting. Switches the context if the load has changed. Otherwise, if the
+    /// budget allows, starts a trial of the setting with the highest optimistic gain.
     fn exploit(&mut self, period: Period, periods: u32) -> Option<Decision> {
         let (features, best) = (period.features(), self.learned().best);
         // Switch only when a feature is well past the boundary, or a load near the boundary would alternate
@@ -269,18 +290,20 @@ impl Tuner {
         None
     }
 
+    /// Records the `gain` of a trial of the setting `tried`, and adopts that setting if even its pessimistic
+    /// gain exceeds `MARGIN`. `control` is the period of the best setting after the trial.
     fn conclude(&mut self, tried: usize, gain: f32, control: Period) -> Option<Decision> {
         self.debt += (-gain).clamp(0.0, 2.0);
         let learned = self.learned();
         let arm = &mut learned.arms[tried];
         (arm.trials, arm.gains) = (arm.trials + 1, arm.gains + gain.clamp(-1.0, 1.0));
-        let (arm, good) = (*arm, learned.best);
+        let (arm, previous) = (*arm, learned.best);
         if arm.trials < TRIALS_MIN || arm.bound(-1.0) <= MARGIN {
             self.phase = Phase::Exploit(2);
             return None;
         }
         *learned = Learned { best: tried, ..Learned::default() };
-        self.phase = Phase::Probation { good, good_us: control.mean_us(), periods: 0, harms: 0 };
+        self.phase = Phase::Probation { previous, previous_us: control.mean_us(), periods: 0, harms: 0 };
         Some(Decision::Adopted { gain_percent: 100.0 * (1.0 - (-arm.bound(0.0)).exp()), trials: arm.trials })
     }
 }

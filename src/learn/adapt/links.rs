@@ -1,4 +1,4 @@
-//! [`Links`]: the recent round-trip times to each peer, and the durations of log syncs.
+//! [`Links`]: the recent round-trip times of the probes to each peer, and the durations of log syncs.
 
 use crate::detect::Window;
 use quorate_core::base::Arrange;
@@ -13,6 +13,7 @@ const RECENT: usize = 8;
 /// If a peer has been silent for longer than this, its sample holds the age of an unanswered probe instead of
 /// a round-trip time.
 const ANSWERED_MS: f32 = 300.0;
+/// A peer that has been silent for this long loses its measurements.
 const UNREACHABLE_MS: f32 = 1500.0;
 
 /// Measurements in milliseconds, oldest first.
@@ -24,6 +25,7 @@ impl Series {
         self.0.extend(value);
         self.0.drain(..self.0.len().saturating_sub(KEPT));
     }
+    /// The latest `count` values, in rising order.
     fn sorted(&self, count: usize) -> Vec<f32> {
         let mut values: Vec<f32> = self.0.iter().rev().take(count).copied().collect();
         values.arrange_by(f32::total_cmp);

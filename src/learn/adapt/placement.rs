@@ -1,5 +1,9 @@
-//! Chooses which member should lead a group, and which replica should answer the relaxed reads of a node that
-//! is not a member. Both choices minimise the latency forecast from measured round trips and load.
+//! Chooses which member should lead a group, and which replica should answer the relaxed (possibly stale)
+//! reads of a node that is not a member. Both choices minimise the latency forecast from measured round trips
+//! and load.
+//!
+//! A *move* is a transfer of leadership to another member. A *period* is the time between two measurements,
+//! 250 ms.
 
 use quorate_core::base::{Arrange, SortedMap};
 use std::collections::BTreeMap;
@@ -14,12 +18,13 @@ const MARGIN: f32 = 0.02;
 /// A move pauses the group for about this many latencies.
 const PAUSE: f32 = 2.0;
 /// The initial balance of a `Placer`, its lowest balance, and the reserve that a move needs in case it does
-/// not pay off. All three are multiples of the cost of one move.
+/// not pay off. All three are multiples of the cost of one move. The balance is the latency that moves have
+/// saved, less their cost.
 const BALANCE_FIRST: f32 = 1.5;
 const BALANCE_MIN: f32 = -8.0;
-const STAKE: f32 = 2.0;
-/// The share of a missed gain that counts toward `STAKE`, so that a lasting gain always leads to a move in
-/// the end.
+const RESERVE: f32 = 2.0;
+/// The share of a missed gain (the latency that another leader would have saved) that counts toward
+/// `RESERVE`, so that a lasting gain always leads to a move in the end.
 const MISSED_SHARE: f32 = 0.3;
 /// The balance decays over this many periods, which is ten minutes.
 const MEMORY: f32 = 2400.0;
@@ -120,7 +125,9 @@ pub struct Move {
 /// leader.
 #[derive(Default)]
 pub struct Placer {
+    /// The leader against which savings are measured: the first one observed, for as long as it may lead.
     first: Option<u8>,
+    /// The leader in the previous period.
     leader: u8,
     /// The latency saved compared with the first leader, less the cost of moves. Like `missed`, it adds up
     /// one mean latency per period.
@@ -131,12 +138,17 @@ pub struct Placer {
 }
 
 impl Placer {
-    /// Ends a period. `candidates` are the members that may lead.
+    /// Ends a period, and returns the move to make, if any. `candidates` are the members that may lead.
+    ///
+    /// It charges the balance if the leader has changed, credits it with this period's saving, and adds each
+    /// candidate's gain to `missed`. It then moves to the best candidate if the balance covers the reserve,
+    /// or else possibly back to the first leader.
     pub fn step(&mut self, layout: &Layout<'_>, leader: u8, candidates: &[u8]) -> Option<Move> {
         let before_ms = (RATE_MIN <= layout.rate()).then(|| layout.latency_ms(leader))??;
-        let able = candidates.iter().filter(|node| layout.sites.get(node).is_some_and(|site| site.may_lead));
+        let eligible =
+            candidates.iter().filter(|node| layout.sites.get(node).is_some_and(|site| site.may_lead));
         let mut options = Vec::from_iter(
-            able.filter_map(|&to| Some(Move { to, before_ms, after_ms: layout.latency_ms(to)? })),
+            eligible.filter_map(|&to| Some(Move { to, before_ms, after_ms: layout.latency_ms(to)? })),
         );
         // The commands that arrive during the pause wait for half of it. The first term keeps short latencies from moving on noise.
         let cost = before_ms + (PAUSE * before_ms).powi(2) / 2.0 / PERIOD_MS;
@@ -145,11 +157,11 @@ impl Placer {
             self.balance -= cost;
             before.clear();
         }
-        let back = options.iter().copied().find(|it| Some(it.to) == self.first);
-        match back {
-            Some(back) => {
-                self.balance =
-                    (self.balance * (1.0 - 1.0 / MEMORY) + back.after_ms - before_ms).max(BALANCE_MIN * cost)
+        let to_first = options.iter().copied().find(|it| Some(it.to) == self.first);
+        match to_first {
+            Some(to_first) => {
+                self.balance = (self.balance * (1.0 - 1.0 / MEMORY) + to_first.after_ms - before_ms)
+                    .max(BALANCE_MIN * cost)
             }
             None => (self.first, self.balance) = (Some(leader), BALANCE_FIRST * cost),
         }
@@ -166,13 +178,13 @@ impl Placer {
         options.retain(|it| 0.9 * most <= self.missed[&it.to].0);
         let best = options[(layout.group as usize).checked_rem(options.len())?];
         if cost < most
-            && STAKE * cost < self.balance + MISSED_SHARE * most
+            && RESERVE * cost < self.balance + MISSED_SHARE * most
             && PERIODS_MIN <= self.missed[&best.to].1
         {
             return Some(best);
         }
-        back.filter(|it| {
-            self.balance < STAKE * cost && cost / 2.0 < self.missed[&it.to].0 && it.after_ms < before_ms
+        to_first.filter(|it| {
+            self.balance < RESERVE * cost && cost / 2.0 < self.missed[&it.to].0 && it.after_ms < before_ms
         })
     }
 }

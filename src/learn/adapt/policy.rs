@@ -1,4 +1,4 @@
-//! [`Evidence`]: the observations on which one node bases its support for a switch of protocols. `f` faulty members cannot fabricate them on a correct node.
+//! [`Evidence`]: the observations on which one node bases its support for a switch of consensus protocols. The `f` faulty members that a group tolerates cannot fabricate them on a correct node.
 
 use crate::detect::Window;
 use quorate_core::base::SortedMap;

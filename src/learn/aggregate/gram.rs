@@ -1,6 +1,7 @@
-//! [`Products`]: accumulates the Gram matrix of the vectors, block by block.
+//! [`Products`]: accumulates the Gram matrix of the vectors (the dot products of all pairs), one block of coordinates at a time. A *row* is one vector's values in the current block.
 //!
-//! Products are summed in single precision for a few blocks, in [`LANES`] independent parts, and then added in double precision.
+//! Products are summed in single precision for a few blocks, in [`LANES`] independent partial sums, and then
+//! added in double precision.
 
 use super::kernels::{self, BLOCK, LANES, Row, Rows, read};
 

@@ -1,4 +1,9 @@
-//! [`Aggregation`]: aggregates vectors in up to four passes over their coordinates. Each pass applies the earlier stages (clipping, bucketing, mixing) to one block of coordinates at a time, so no stage stores whole vectors.
+//! [`Aggregation`]: aggregates vectors in up to four passes over their coordinates. Each pass applies the earlier stages to one block of coordinates at a time, so no stage stores whole vectors.
+//!
+//! The stages are *clipping*, which scales long vectors down; *bucketing*, which averages small groups of
+//! vectors; and *mixing*, which replaces each vector by the average of its nearest neighbours. The *rule*
+//! then combines the results. A *row* is one vector's values in the current block, and a *window* is the part
+//! of one input vector that a step reads.
 
 use super::gram::{FLUSH_EVERY, Products};
 use super::kernels::{self, BLOCK, Row, Rows, Value};
@@ -34,9 +39,11 @@ pub struct Aggregation {
     weights: Vec<f64>,
     /// The distances from the aggregate, if they are known before the last pass. That pass then reads only the chosen vectors.
     distances: Option<Vec<f64>>,
+    /// The coordinates of the aggregate that have been computed so far.
     vector: Vec<f32>,
     /// A sum was not finite, or the aggregate is saturated, so the inputs need a check.
     pub(super) has_invalid_input: bool,
+    /// Accumulates the Gram matrix, if mixing or the rule needs it.
     products: Option<Products>,
     /// The number of vectors whose median is the center of the Gram matrix, and the sorting network for them.
     center: (usize, Vec<(usize, usize)>),
@@ -45,7 +52,7 @@ pub struct Aggregation {
     start: Row,
     output: Row,
     scratch: Vec<Row>,
-    /// The partial sums of the aggregate for one run of coordinates (see `streams`).
+    /// The partial sums of the aggregate for the range of coordinates that `run_stream` is processing.
     run: Vec<streams::Line>,
 }
 
@@ -58,6 +65,7 @@ struct Stages {
     mixed: Vec<Row>,
 }
 
+/// One pass over all coordinates, named after what it computes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pass {
     /// The norms, for clipping.
@@ -188,7 +196,7 @@ impl Aggregation {
         }
     }
 
-    /// Processes whole blocks of the windows.
+    /// Processes a range of whole blocks with the kernels of `streams`, which read the windows in place.
     #[inline(always)]
     fn run_stream(
         &mut self,
@@ -234,7 +242,8 @@ impl Aggregation {
         }
     }
 
-    /// Processes the block that begins `at` coordinates into the windows.
+    /// Processes the block that begins `at` coordinates into the windows: applies the stages to it, and adds
+    /// its part to the result of `pass`.
     #[inline(always)]
     fn run_block(
         &mut self,
@@ -300,7 +309,8 @@ impl Aggregation {
         }
     }
 
-    /// The center is the median of 2f + 1 rows, which lies among the values of correct vectors.
+    /// Adds a block to the Gram matrix. The products are taken relative to the median of 2f + 1 rows, which
+    /// lies among the values of correct vectors.
     #[inline(always)]
     fn add_products(&mut self, rows: Rows<'_>, prefetch: impl Fn(usize)) {
         let Some(products) = &mut self.products else { return };
@@ -328,6 +338,8 @@ impl Aggregation {
         kernels::weighted_sum(&mut self.output, terms, term);
     }
 
+    /// Computes one block of the aggregate under a coordinate-wise rule: sorts each coordinate, and averages
+    /// the values that the rule keeps. The block has `length` coordinates.
     #[inline(always)]
     fn by_coordinate(&mut self, rows: Rows<'_>, length: usize) {
         let (count, faulty) = (self.chosen.len(), self.method.faulty);
@@ -354,6 +366,8 @@ impl Aggregation {
         kernels::weighted_sum(&mut self.output, kept.len(), |at| (kept[at].block(), share));
     }
 
+    /// Turns the sums of a finished pass into clipping factors, neighbours or weights for the next one.
+    /// Returns the outcome after the last pass.
     fn end_pass(&mut self, pass: Pass) -> Option<Outcome> {
         let (inputs, count) = (self.scales.len(), self.scratch.len());
         let Pipeline { rule, faulty, clip, nnm, arc, .. } = self.method;
@@ -400,6 +414,7 @@ impl Aggregation {
         None
     }
 
+    /// Sets the vectors that the rule uses, and resets their weights.
     fn choose(&mut self, chosen: Vec<usize>) {
         let weight = if self.is_by_coordinate() { 0.0 } else { 1.0 / chosen.len() as f64 };
         self.weights = vec![weight; chosen.len()];

@@ -3,9 +3,10 @@
 
 use super::simd::{prefetch_ahead, prefetch_next};
 
-/// The coordinates that are processed together. The rows of 20 vectors fit the first-level cache.
+/// The number of coordinates in a block. The blocks of 20 vectors fit the first-level cache.
 pub const BLOCK: usize = 256;
-/// Sums are kept in this many independent parts, whatever the width of the registers.
+/// The number of independent partial sums. It does not depend on the width of the registers, so every
+/// processor adds in the same order.
 pub(super) const LANES: usize = 16;
 /// Sums over rows are made for this many coordinates at a time, which stay in registers.
 const STRIP: usize = 64;
@@ -227,6 +228,8 @@ pub(super) fn count_within(block: &Block, low: &Row, high: &Row) -> u32 {
     count
 }
 
+/// The squared distance between two blocks. Meanwhile it prefetches the values that lie `ahead` values
+/// further on.
 #[inline(always)]
 pub(super) fn squared_distance(block: &Block, center: &Block, ahead: usize) -> f64 {
     // Two chains of additions hide their latency.
@@ -254,6 +257,7 @@ pub(super) fn fused<const N: usize>(left: [f32; N], right: [f32; N], mut sums: [
     sums
 }
 
+/// Adds up the partial sums in a fixed order.
 #[inline(always)]
 pub(super) fn total(lanes: &[f32; LANES]) -> f64 {
     // The barrier keeps the compiler from splitting the lanes of the caller's loop to suit the additions below.

@@ -2,12 +2,16 @@
 
 use super::{Error, Method, Rule, VECTORS_MAX, subsets};
 
-/// A [`Method`] with all stages.
+/// A [`Method`], plus the options that the public API does not offer.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Pipeline {
     pub rule: Rule,
+    /// `f`: how many vectors may be arbitrary.
     pub faulty: usize,
+    /// Nearest-neighbour mixing: whether each vector is first replaced by the average of its `n - f` nearest
+    /// vectors.
     pub nnm: bool,
+    /// The radius of centered clipping. Under other rules, longer vectors are first scaled down to this norm.
     pub clip: Option<f64>,
     /// Adaptive robust clipping: the longest `2f(n - f)/n` vectors are scaled down to the next norm (Allouah et al. 2025).
     pub arc: bool,
@@ -56,7 +60,8 @@ impl Pipeline {
         }
     }
 
-    /// [`check`](Self::check), the options that a [`Method`] lacks, and the limit on the rule's search.
+    /// Runs [`check`](Self::check), and also checks the options that a [`Method`] lacks and the limit on the
+    /// rule's search.
     pub fn check_limits(&self, count: usize) -> Result<(), String> {
         self.check(count).map_err(|error| error.to_string())?;
         let Pipeline { rule, bucket, trusted, .. } = *self;
@@ -74,6 +79,7 @@ impl Pipeline {
         }
     }
 
+    /// Refuses an `f` for which the rule's search for the best subset of vectors would take too long.
     pub(super) fn check_search_work(&self, count: usize) -> Result<(), Error> {
         let fits =
             |faulty: &usize| Pipeline { faulty: *faulty, ..*self }.search_work(count) <= subsets::WORK_MAX;

@@ -99,6 +99,7 @@ fn score(ranking: &[(f64, usize)], faulty: usize) -> f64 {
     ranking.iter().take(ranking.len().saturating_sub(faulty + 1).max(1)).map(|(square, _)| square).sum()
 }
 
+/// The `wanted` candidates with the lowest keys, by rising index.
 pub(super) fn lowest(candidates: &[usize], wanted: usize, key: impl Fn(usize) -> f64) -> Vec<usize> {
     let mut keyed: Vec<(f64, usize)> = candidates.iter().map(|i| (key(*i), *i)).collect();
     keyed.arrange_by(|a, b| a.0.total_cmp(&b.0));

@@ -51,6 +51,8 @@ pub(super) fn weighted_sum(out: &mut Vec<f32>, sums: &mut [Line], terms: &[Term<
     is_in_range
 }
 
+/// Appends `sums` to `out` as float32. `largest` tracks the bits of the largest magnitudes, to detect an
+/// overflow.
 #[inline(always)]
 fn round(out: &mut Vec<f32>, largest: &mut [u32; LANES / 2], sums: Line) {
     let mut row = [0.0; LANES];
@@ -65,6 +67,8 @@ fn round(out: &mut Vec<f32>, largest: &mut [u32; LANES / 2], sums: Line) {
     out.extend_from_slice(&row);
 }
 
+/// Adds a group of terms to the partial sums, which start from zero if `is_first`. `store` receives each line
+/// of `sums` with its new value.
 #[inline(always)]
 fn add(sums: &mut [Line], terms: &[Term<'_>], is_first: bool, store: impl FnMut(&mut Line, Line)) {
     match terms.iter().all(|(_, scale, _)| *scale == 1.0) {

@@ -10,6 +10,7 @@ use quorate_core::base::Arrange;
 
 /// The maximum number of operations in a search. A search cannot be interrupted, so it holds up its shard.
 pub(super) const WORK_MAX: u64 = 1 << 25;
+/// The number of bisection steps by which SMEA finds a subset's top eigenvalue.
 pub(super) const BISECTIONS: u64 = 36;
 
 /// The steps of the power method in each iteration of CAF.
@@ -31,6 +32,7 @@ pub(super) fn shuffled(count: usize, seed: u64) -> Vec<usize> {
 }
 
 impl Gram<'_> {
+    /// MDA's choice: the `n - f` vectors with the smallest diameter.
     pub fn smallest_diameter(&self, faulty: usize) -> Vec<usize> {
         let of_row = |i: usize| (0..i).map(move |j| (self.squared_distance(i, j), [i, j]));
         let mut pairs: Vec<_> = (0..self.count).flat_map(of_row).collect();
@@ -40,6 +42,7 @@ impl Gram<'_> {
         (0..self.count).filter(|i| !best.1[*i]).collect()
     }
 
+    /// SMEA's choice: the `n - f` vectors whose covariance has the smallest top eigenvalue.
     pub fn smallest_eigenvalue(&self, faulty: usize) -> Vec<usize> {
         let (size, mut best) = (self.count - faulty, (f64::INFINITY, 0));
         if faulty == 0 {
@@ -127,7 +130,7 @@ fn combinations(count: usize, size: usize) -> Vec<usize> {
     let mut all = subset.clone();
     while let Some(at) = (0..size).rfind(|at| subset[*at] < count - size + at) {
         let first = subset[at] + 1;
-        subset[at..].iter_mut().zip(first..).for_each(|(place, number)| *place = number);
+        subset[at..].iter_mut().zip(first..).for_each(|(member, number)| *member = number);
         all.extend(&subset);
     }
     all

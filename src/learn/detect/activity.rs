@@ -1,4 +1,4 @@
-//! [`Activity`]: bounded queues that carry the features of gradient workers and clients from the data plane to the admin thread.
+//! [`Activity`]: bounded queues that carry measurements of clients and of gradient workers (the clients that push a model's gradients) from the data plane to fault detection on the admin thread.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};

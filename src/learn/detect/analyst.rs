@@ -1,8 +1,9 @@
 //! [`Analyst`]: decides which nodes, links, gradient workers and clients one node suspects, from its own measurements and its peers' opinions.
 //!
-//! An opinion is the anomaly score that one node (the observer) gives to one peer. A row holds all opinions
-//! of one observer. A signal is one measured quantity, such as latency. Nodes are identified by their
-//! position, which is their number in status and metrics.
+//! An opinion is the anomaly score that one node (the observer) gives to one peer, once per period of 250 ms.
+//! A row holds all opinions of one observer, and a verdict is the combined opinion that a node or a link is
+//! faulty. A signal is one measured quantity, such as latency, and its evidence is its robust z-score. Nodes
+//! are identified by their position, which is their number in status and metrics.
 
 use super::activity::{ClientSample, Round};
 use super::clients::Clients;
@@ -52,8 +53,11 @@ struct Peer {
 /// The history of a verdict that has lasted for one or more periods.
 struct Case {
     verdict: Verdict,
+    /// The reported cause, which follows the verdict's cause with a delay.
     cause: Cause,
+    /// When `cause` was set, in milliseconds since the Unix epoch.
     since: u64,
+    /// For how many periods the verdict has lasted.
     periods: u32,
     /// For how many periods the verdict's cause has differed from `cause`.
     disputed: u32,
@@ -63,6 +67,7 @@ struct Case {
 pub struct Analyst {
     detector: Box<dyn Detector>,
     features: Features,
+    /// Trains the detector's model together with the other nodes.
     federation: Federation,
     peers: SortedMap<u8, Peer>,
     workers: Workers,
@@ -73,7 +78,9 @@ pub struct Analyst {
     external: SortedMap<u8, (u64, f32)>,
     /// The rows that counted in the last period.
     rows: Vec<Row>,
+    /// The combined score of each member in the last period.
     scores: Vec<(u8, f32)>,
+    /// The current verdicts on nodes and links.
     cases: SortedMap<Subject, Case>,
     members: Members,
     now: Now,
@@ -161,6 +168,9 @@ impl Analyst {
         messages
     }
 
+    /// Scores one peer. A silent peer is unreachable. Otherwise the detector gives the score, and the signal
+    /// with lastingly strong evidence gives the cause. A suspicion ends only when the score falls below half
+    /// of the threshold.
     fn form_opinion(&mut self, sample: &Sample, readings: &Readings) -> Opinion {
         let (node, rtt_ms) = (sample.node, sample.rtt_ms.filter(|_| sample.silence_ms < UNREACHABLE_MS));
         let (peer, cause, value) =
@@ -191,10 +201,10 @@ impl Analyst {
             return Opinion { score: THRESHOLD / 2.0, ..unreachable };
         }
         let (value, usual) = peer.anomalies[signal];
-        let held = if peer.suspected.is_some() { score.value.max(THRESHOLD) } else { score.value };
+        let reported_score = if peer.suspected.is_some() { score.value.max(THRESHOLD) } else { score.value };
         Opinion {
             node,
-            score: held,
+            score: reported_score,
             cause: CAUSES[signal],
             is_forecast: score.is_forecast,
             value,
@@ -203,6 +213,8 @@ impl Analyst {
         }
     }
 
+    /// Builds `rows` from this node's opinions, the recent rows of the reachable voters, and the scores that
+    /// a user has posted.
     fn collect_rows(&mut self, own: Vec<Opinion>) {
         let (Members { me, nodes, voters, .. }, now_us) = (self.members, self.now.us);
         // The last row of a dead node would still claim to reach the others.
@@ -219,8 +231,8 @@ impl Analyst {
         };
         self.rows = self.received.iter().map(row).collect();
         if contains(voters, me) {
-            let place = self.rows.partition_point(|row| row.observer < Some(me));
-            self.rows.insert(place, Row { observer: Some(me), opinions: own });
+            let own_index = self.rows.partition_point(|row| row.observer < Some(me));
+            self.rows.insert(own_index, Row { observer: Some(me), opinions: own });
         }
         let posted = |(&node, &(_, score)): (&u8, &(u64, f32))| Opinion {
             node,
@@ -236,6 +248,7 @@ impl Analyst {
         }
     }
 
+    /// Combines `rows` into verdicts, and opens, continues or drops the case of each subject.
     fn evaluate(&mut self) {
         let (matrix, mut suspects) = (Matrix { rows: &self.rows, members: &self.members }, 0);
         let mut verdicts = Vec::new();
@@ -260,6 +273,7 @@ impl Analyst {
         }
     }
 
+    /// The cases that are reported: all those of nodes, and those of links that have lasted long enough.
     fn reported(&self) -> impl Iterator<Item = (&Subject, &Case)> {
         self.cases
             .iter()
@@ -324,6 +338,8 @@ impl Analyst {
 }
 
 impl Case {
+    /// Counts another period. Takes over the verdict's cause once it has lasted for `CAUSE_PERIODS`, or at
+    /// once if it is `Unreachable`.
     fn continued(mut self, clock_ms: u64) -> Case {
         self.periods = self.periods.saturating_add(1);
         self.disputed = if self.verdict.cause == self.cause { 0 } else { self.disputed + 1 };

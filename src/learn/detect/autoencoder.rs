@@ -15,6 +15,7 @@ use quorate_core::base::SortedMap;
 use std::collections::VecDeque;
 use std::sync::OnceLock;
 
+/// The number of periods (of 250 ms each) in the network's input.
 const WINDOW: usize = 16;
 /// The number of periods that follow a window in training. The forecast predicts the mean of their second
 /// half.
@@ -32,8 +33,10 @@ const FORECAST_LIMIT: f32 = 5.0;
 /// The weight of the forecast in the loss, relative to the weight of each reconstructed value.
 const FORECAST_WEIGHT: f32 = 4.0;
 
+/// The steps and the first learning rate of the training of the initial network.
 const INITIAL_STEPS: usize = 60_000;
 const INITIAL_RATE: f32 = 0.02;
+/// The steps and the learning rate of this node's training in one federated round.
 const LOCAL_STEPS: usize = 128;
 const LOCAL_RATE: f32 = 0.001;
 const EXAMPLES_MAX: usize = 256;
@@ -72,6 +75,7 @@ impl Network {
         descend(encoder, &input, &hidden_errors, rate);
     }
 
+    /// Scores a window by its reconstruction error or its forecast, whichever is nearer to its limit.
     fn score(&self, window: &[f32]) -> Score {
         let (input, _, output) = self.forward(window);
         // Only the amount by which the input exceeds the reconstruction counts as error.

@@ -13,15 +13,20 @@ const MAD_TO_SIGMA: f32 = 1.4826;
 #[derive(Default)]
 pub(super) struct Baseline {
     samples: Vec<f32>,
+    /// The index in `samples` that the next sample overwrites, once the vector is full.
     oldest: usize,
+    /// The number of values accepted so far. The sampling interval grows with it.
     seen: u32,
+    /// The number of values accepted since the last sample was taken.
     skipped: u32,
+    /// Rises with each anomalous value and falls with each normal one. See `ANOMALOUS_MAX`.
     anomalous: u32,
     /// The median and the spread, once there are enough samples.
     pub summary: Option<(f32, f32)>,
 }
 
 impl Baseline {
+    /// Adds one period's value, which is kept only if a sample is due.
     pub fn add(&mut self, value: f32, is_anomalous: bool) {
         self.anomalous =
             if is_anomalous { self.anomalous.saturating_add(1) } else { self.anomalous.saturating_sub(1) };

@@ -22,16 +22,20 @@ const FLOOD_FACTOR: f32 = 10.0;
 const FLOOD_RATE_MIN: f32 = 2000.0;
 /// The usual rate is known after this many active seconds.
 const ACTIVE_MIN: u32 = 8;
+/// A flood is detected only if at least this many other connections are active, for comparison.
 const OTHERS_MIN: usize = 2;
 
 #[derive(Default)]
 struct Connection {
     address: String,
+    /// The commands since the last step.
     commands: u64,
     /// Commands per second in the last step. `usual` is the moving average.
     rate: f32,
     usual: f32,
+    /// The number of seconds with normal traffic, up to `IDLE_MAX`.
     active: u32,
+    /// The number of seconds in a row without a command.
     idle: u32,
     alarm: Alarm,
 }
@@ -42,7 +46,9 @@ struct Host {
     /// The last connection with an error.
     client: u64,
     address: String,
+    /// The errors since the last step.
     errors: u64,
+    /// Errors per second in the last step.
     rate: f32,
     alarm: Alarm,
 }
@@ -68,6 +74,7 @@ impl Clients {
         }
     }
 
+    /// Once a second, computes the rates and updates the alarms.
     pub fn tick(&mut self, now: Now) {
         if now.us < self.stepped_at + STEP_US {
             return;
@@ -106,7 +113,8 @@ impl Clients {
 }
 
 impl Connection {
-    /// Updates the alarm and the usual rate. Returns whether to keep tracking the connection.
+    /// Updates the alarm and the usual rate. `typical` is the median rate of the active connections, if there
+    /// are enough of them. Returns whether to keep tracking the connection.
     fn step(&mut self, now: Now, typical: Option<f32>) -> bool {
         let limit = typical.map(|typical| FLOOD_RATE_MIN.max(FLOOD_FACTOR * typical.max(self.usual)));
         let evidence =

@@ -1,6 +1,8 @@
-//! The baseline detector: a one-sided cumulative sum (Page 1954) of each robust z-score.
+//! The simplest fault detector: a one-sided cumulative sum (Page 1954) of each robust z-score of a peer's
+//! measurements.
 //!
-//! A suspicion takes at least six anomalous periods. Workers and clients use this detector whichever one is configured.
+//! A suspicion takes at least six anomalous periods of 250 ms. Gradient workers and clients are always scored
+//! by this detector, whichever one is configured for nodes.
 
 use super::detector::{Detector, Evidence, NORMAL_MAX, SIGNALS, Score};
 use super::report::THRESHOLD;
@@ -9,6 +11,7 @@ use quorate_core::base::SortedMap;
 
 /// The most that the sum rises in one period. It takes six such periods to reach `LIMIT`.
 const RISE_MAX: f32 = 4.0;
+/// The sum at which the score reaches the threshold of a suspicion.
 const LIMIT: f32 = 23.0;
 /// The sum falls slowly at first, so that an intermittent fault adds up, and fast after this many normal values in a row.
 const SLOW_DECAY_STEPS: u8 = 8;
@@ -19,6 +22,7 @@ const FALL_FAST: f32 = 4.0;
 #[derive(Clone, Copy, Default)]
 struct Sum {
     sum: f32,
+    /// The number of normal values in a row.
     normal: u8,
 }
 
@@ -44,14 +48,15 @@ impl Sum {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Alarm {
     sum: Sum,
+    /// The wall-clock time in milliseconds at which the alarm was raised, or `None` if it is not raised.
     since: Option<u64>,
 }
 
 impl Alarm {
     pub fn add(&mut self, now: Now, evidence: f32) {
         let score = self.sum.add(evidence);
-        let held = self.since.filter(|_| THRESHOLD / 2.0 < score);
-        self.since = held.or((THRESHOLD <= score).then_some(now.clock_ms));
+        let still_raised = self.since.filter(|_| THRESHOLD / 2.0 < score);
+        self.since = still_raised.or((THRESHOLD <= score).then_some(now.clock_ms));
     }
     /// If the alarm is raised, its score and the time at which it was raised.
     pub fn raised(&self) -> Option<(f32, u64)> {

@@ -4,6 +4,7 @@ use super::autoencoder::Autoencoder;
 use super::cusum::Cusum;
 use super::forest::Forest;
 
+/// The number of quantities that are measured for each peer.
 pub(super) const SIGNALS: usize = 6;
 /// Evidence up to this value is ordinary noise.
 pub(super) const NORMAL_MAX: f32 = 3.0;

@@ -1,4 +1,5 @@
-//! Writes the explanation, for operators, of why a node or a link is suspected.
+//! Writes the explanation, for operators, of why a node or a link is suspected. A verdict holds the
+//! accusations: the opinions (anomaly scores) of those observing nodes that suspect it.
 
 use super::matrix::Verdict;
 use super::report::{Cause, Opinion};

@@ -40,7 +40,7 @@ const CLOCK_SPREAD_MS: f32 = 250.0;
 const SMALL_DISK_MS: f32 = 12.0;
 const SMALL_DISK_FACTOR: f32 = 5.0;
 /// For this many periods without a log write, the last measured durations are used instead.
-const DISK_HELD: u32 = 40;
+const DISK_REUSE_PERIODS: u32 = 40;
 /// From this many logged bytes per period on, load can explain a slow answer.
 const HEAVY_LOAD_BYTES: f32 = 65_536.0;
 /// The count of outages decays by this factor per period, so it halves in 17 s. Three outages in quick
@@ -51,7 +51,10 @@ const OUTAGES_MIN: f32 = 2.3;
 /// One feature of one peer, as the detector and the explanation need it.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Reading {
+    /// The robust z-score of `value`.
     pub evidence: f32,
+    /// The measured value. It is shown in explanations beside `usual`, the value that is normal for this
+    /// peer.
     pub value: f32,
     pub usual: f32,
 }
@@ -77,11 +80,12 @@ impl Disk {
             (self.recent, self.age) = ([flush_ms, self.recent[0], self.recent[1]], Some(0));
             return Some(flush_ms);
         }
-        self.age = self.age.map(|age| age + 1).filter(|age| *age < DISK_HELD);
+        self.age = self.age.map(|age| age + 1).filter(|age| *age < DISK_REUSE_PERIODS);
         self.age.map(|_| self.recent.into_iter().fold(f32::MAX, f32::min))
     }
 }
 
+/// What is remembered of one peer's measurements.
 #[derive(Default)]
 struct History {
     latency: Baseline,
@@ -89,10 +93,13 @@ struct History {
     handled: f32,
     disk: Disk,
     clock_offset_ms: Option<f32>,
+    /// The decaying count of the peer's protocol violations.
     violations: f32,
     /// The decaying count of the seconds with a violation, and the periods that are left of the last one.
     violating: (f32, u32),
+    /// The decaying count of the peer's outages.
     outages: f32,
+    /// Whether the peer was disconnected or unreachable in the last period.
     is_out: bool,
     /// Periods in a row with consensus messages to the peer and none from it.
     unanswered: u32,
@@ -171,6 +178,8 @@ fn of_others(
     median(&mut values)
 }
 
+/// The latency reading of the peer at `index`: its delay beyond its usual value, less the delay that the
+/// other peers share.
 fn latency(observations: &[ValueAndBaseline], index: usize, lateness_ms: f32) -> Option<Reading> {
     let (value, summary) = observations[index]?;
     let (usual, spread) = summary?;
@@ -179,6 +188,8 @@ fn latency(observations: &[ValueAndBaseline], index: usize, lateness_ms: f32) ->
     Some(Reading { evidence: (value - usual - shared) / spread, value, usual })
 }
 
+/// The disk reading of the peer at `index`: its write duration beyond the one expected from its history and
+/// from the other nodes' current durations.
 fn disk(observations: &[ValueAndBaseline], index: usize, lateness_ms: f32) -> Option<Reading> {
     let (value, summary) = observations[index]?;
     let others = of_others(observations, index, |value, _| Some(value))?;

@@ -19,6 +19,7 @@ const NORM_MAX: f64 = 1000.0;
 pub(super) struct Federation {
     /// The newest parameters of each node, and when they arrived.
     updates: SortedMap<u8, (u64, Vec<f32>)>,
+    /// When the next round is due.
     due: Option<u64>,
     /// The number of aggregates that were adopted.
     pub rounds: u64,

@@ -25,6 +25,7 @@ pub(super) struct Forest {
     forest: RandomCutForest,
     peers: SortedMap<u8, [Evidence; WINDOW]>,
     random: Random,
+    /// The number of normal points since the last one that was learned.
     skipped: u32,
 }
 

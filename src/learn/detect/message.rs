@@ -9,6 +9,7 @@ const OPINIONS: u8 = 2;
 const UPDATE: u8 = 3;
 
 const OPINION_BYTES: usize = 16;
+/// The bit in an opinion's cause byte that marks a score from a forecast.
 const FORECAST: u8 = 0x80;
 
 #[derive(Clone, PartialEq, Debug)]

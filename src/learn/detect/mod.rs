@@ -59,6 +59,7 @@ fn nodes_of(mut set: u64) -> impl Iterator<Item = u8> {
     })
 }
 
+/// Whether the bit mask `set` has the node at this position.
 fn contains(set: u64, node: u8) -> bool {
     set.checked_shr(node.into()).is_some_and(|rest| rest & 1 == 1)
 }

@@ -76,6 +76,7 @@ struct Peer {
     sample: Sample,
     /// The sequence number of the oldest unanswered probe, or of the next probe if all are answered.
     awaited: u32,
+    /// When the peer last answered a probe. For a new peer it lies in the future, by `FIRST_ANSWER_US`.
     answered_at: u64,
     /// `Sensor::flushes` at the last pong to this peer.
     reported: Flushes,
@@ -92,16 +93,17 @@ struct Flushes {
 /// probes.
 pub struct Sensor {
     peers: Box<[Peer; POSITIONS]>,
-    watched: u64,
+    /// The peers that were probed at the last tick, as a bit mask.
+    probed: u64,
     /// The number of the next probe.
     sequence: u32,
+    /// The send times of the latest probes, by sequence number modulo `PROBES_KEPT`.
     sent_at: [u64; PROBES_KEPT as usize],
     due: u64,
     /// The ticket (increasing record number) of the log write that is being timed, and its start time.
     flushing: Option<(u64, u64)>,
     flushes: Flushes,
-    /// `flushes` at the last tick.
-    ticked: Flushes,
+    flushes_at_tick: Flushes,
     logged_bytes: u64,
 }
 
@@ -109,13 +111,13 @@ impl Default for Sensor {
     fn default() -> Sensor {
         Sensor {
             peers: Box::new([Peer::default(); POSITIONS]),
-            watched: 0,
+            probed: 0,
             sequence: 0,
             sent_at: [0; PROBES_KEPT as usize],
             due: 0,
             flushing: None,
             flushes: Flushes::default(),
-            ticked: Flushes::default(),
+            flushes_at_tick: Flushes::default(),
             logged_bytes: 0,
         }
     }
@@ -159,16 +161,16 @@ impl Sensor {
         }
     }
 
-    /// Times log writes, one at a time. The log has been given the records up to number `handed`, and those
-    /// up to `durable` are synced.
+    /// Times log writes, one at a time. The log has been given the records up to number `submitted`, and
+    /// those up to `durable` are synced.
     #[inline]
-    pub fn follow_log(&mut self, now_us: u64, handed: u64, durable: u64) {
+    pub fn follow_log(&mut self, now_us: u64, submitted: u64, durable: u64) {
         if let Some((_, since)) = self.flushing.take_if(|(ticket, _)| *ticket <= durable) {
             self.flushes.count += 1;
             self.flushes.sum_us += now_us.saturating_sub(since);
         }
-        if self.flushing.is_none() && durable < handed {
-            self.flushing = Some((handed, now_us));
+        if self.flushing.is_none() && durable < submitted {
+            self.flushing = Some((submitted, now_us));
         }
     }
 
@@ -190,14 +192,16 @@ impl Sensor {
                 return Some(Message::Pong { sequence, clock_ms: now.clock_ms, flush_us }.encode());
             }
             Message::Pong { sequence, clock_ms, flush_us } => {
-                self.answered(now, from, sequence, clock_ms, flush_us)
+                self.handle_pong(now, from, sequence, clock_ms, flush_us)
             }
             Message::Opinions(_) | Message::Update(_) => {}
         }
         None
     }
 
-    fn answered(&mut self, now: Now, from: u8, sequence: u32, clock_ms: u64, flush_us: u32) {
+    /// Records a peer's answer to the probe `sequence`. A repeated or very old answer only shows that the
+    /// peer is alive.
+    fn handle_pong(&mut self, now: Now, from: u8, sequence: u32, clock_ms: u64, flush_us: u32) {
         let peer = &mut self.peers[usize::from(from)];
         peer.answered_at = now.us;
         let age = self.sequence.wrapping_sub(sequence);
@@ -216,26 +220,29 @@ impl Sensor {
         }
     }
 
-    /// Ends a period. Returns its window, and the probe to send to all `peers`. `linked` are those with a connection.
+    /// Ends a period. Returns its window, and the probe to send to all `peers`. `linked` are those with a
+    /// connection. Both are bit masks of node numbers.
     pub fn tick(&mut self, now: Now, peers: u64, linked: u64) -> (Window, Vec<u8>) {
-        let lateness_us = if self.watched == 0 { 0 } else { now.us.saturating_sub(self.due) };
-        for node in nodes_of(peers & !self.watched) {
+        let lateness_us = if self.probed == 0 { 0 } else { now.us.saturating_sub(self.due) };
+        for node in nodes_of(peers & !self.probed) {
             let peer = &mut self.peers[usize::from(node)];
             let answered_at = now.us + FIRST_ANSWER_US;
             *peer = Peer { awaited: self.sequence, answered_at, reported: peer.reported, ..Peer::default() };
         }
-        self.watched = peers;
+        self.probed = peers;
         let sample = |node| self.close_sample(now.us, node, contains(linked, node), lateness_us);
         let samples = nodes_of(peers).map(sample).collect();
-        let flush_ms = self.flush_us(now.us, self.ticked).map(ms);
+        let flush_ms = self.flush_us(now.us, self.flushes_at_tick).map(ms);
         let probe = Message::Ping { sequence: self.sequence }.encode();
         self.sent_at[(self.sequence % PROBES_KEPT) as usize] = now.us;
-        (self.sequence, self.ticked) = (self.sequence.wrapping_add(1), self.flushes);
+        (self.sequence, self.flushes_at_tick) = (self.sequence.wrapping_add(1), self.flushes);
         self.due = now.us + PERIOD_US;
         let logged_bytes = std::mem::take(&mut self.logged_bytes);
         (Window { now, lateness_ms: ms(lateness_us), flush_ms, logged_bytes, samples }, probe)
     }
 
+    /// Finishes a peer's sample for this period. If this node was paused, the times that it measured are
+    /// discarded.
     fn close_sample(&mut self, now_us: u64, node: u8, is_linked: bool, lateness_us: u64) -> Sample {
         let peer = &mut self.peers[usize::from(node)];
         let mut sample = Sample { node, is_linked, ..std::mem::take(&mut peer.sample) };

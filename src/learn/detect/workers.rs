@@ -23,6 +23,7 @@ struct Worker {
     alarm: Alarm,
     /// The worker's last distance, as a multiple of the median distance.
     ratio: f32,
+    /// The factor of the worker's last vector in the aggregate.
     weight: f64,
 }
 

@@ -21,7 +21,9 @@ pub struct Batch {
     pub operation: Operation,
     /// The rows that the operation is applied to.
     pub items: Vec<u32>,
+    /// The index in `items` of the next row that a thread may take.
     taken: AtomicUsize,
+    /// The number of finished rows.
     done: AtomicUsize,
     has_failed: AtomicBool,
 }

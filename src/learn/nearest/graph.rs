@@ -30,11 +30,13 @@ pub struct Graph {
     degree: usize,
     /// The number of candidates that an insertion follows.
     breadth: usize,
+    /// The link lists of each layer, in pages of `1 << PAGE_BITS` lists.
     layers: [Vec<Arc<[AtomicU32]>>; LAYERS],
     shared: Arc<Shared>,
 }
 
 struct Shared {
+    /// The row where searches begin, or `NONE` in an empty graph.
     entry: AtomicU32,
     /// Striped locks, chosen by row number, that guard changes to the link lists.
     locks: [Mutex<()>; LOCKS],
@@ -59,6 +61,7 @@ impl Graph {
         (1..LAYERS).take_while(|layer| below(*layer, index(*layer)) == index(layer - 1)).count()
     }
 
+    /// The maximum number of links per row in this layer.
     #[inline]
     pub(super) fn width(&self, layer: usize) -> usize {
         if layer == 0 { 2 * self.degree } else { self.degree }
@@ -79,6 +82,7 @@ impl Graph {
         }
     }
 
+    /// The cells that hold a row's links in one of its layers. It is empty for a row that was not reserved.
     #[inline]
     pub(super) fn list(&self, layer: usize, row: u32) -> &[AtomicU32] {
         let (index, width) = (row as usize >> (LAYER_BITS * layer), self.width(layer));
@@ -117,8 +121,8 @@ impl Graph {
         (0..LAYERS).rev().flat_map(rows).find(|row| *row < end && is_linked(*row))
     }
 
-    /// Links a row with its nearest neighbours. The row may be in the graph already, as long as the graph is
-    /// not empty.
+    /// Links a row with its nearest neighbours. With `is_new`, the row's old links are cleared first. Without
+    /// it, the row is in the graph already, and the graph must not be empty.
     pub(super) fn insert(&self, rows: &Rows, row: u32, is_new: bool) {
         let (top_layer, mut target) = (Graph::top_layer(row), Target::default());
         target.set(rows.codes.get(row).expect("a row has a code"));
@@ -149,6 +153,8 @@ impl Graph {
         _ = self.shared.entry.try_update(Relaxed, Relaxed, raise);
     }
 
+    /// Adds a link. If the list overflows, drops its links to deleted rows, and then prunes it with
+    /// `diverse`.
     fn link(&self, rows: &Rows, layer: usize, from: u32, to: u32) {
         let _guard = lock(&self.shared.locks[from as usize % LOCKS]);
         let mut links = Vec::from_iter(self.links(layer, from));
@@ -175,15 +181,15 @@ impl Graph {
                 continue;
             }
             let (before, count) = (kept.len(), kept.len() + deleted.len());
-            let mut offered = Vec::from_iter(deleted.iter().flat_map(|link| self.links(layer, *link)));
-            offered.sort_unstable();
-            offered.dedup();
-            offered.retain(|link| *link != row && is_live(link) && !kept.contains(link));
-            if 2 * (before + offered.len()) < count {
+            let mut candidates = Vec::from_iter(deleted.iter().flat_map(|link| self.links(layer, *link)));
+            candidates.sort_unstable();
+            candidates.dedup();
+            candidates.retain(|link| *link != row && is_live(link) && !kept.contains(link));
+            if 2 * (before + candidates.len()) < count {
                 drop(guard);
                 return self.insert(rows, row, false);
             }
-            let links = diverse(rows, kept, &by_distance(rows, row, &offered), count);
+            let links = diverse(rows, kept, &by_distance(rows, row, &candidates), count);
             self.set_links(layer, row, &links);
             drop(guard);
             links[before..].iter().for_each(|link| self.link(rows, layer, *link, row));
@@ -191,6 +197,7 @@ impl Graph {
     }
 }
 
+/// The rows `others`, sorted by their distance from the row `from`.
 fn by_distance(rows: &Rows, from: u32, others: &[u32]) -> Vec<Near> {
     others.iter().for_each(|row| rows.prefetch(*row));
     let mut target = Target::default();

@@ -24,6 +24,7 @@ impl<T: Clone + Default> Pages<T> {
         Pages { width, rows, reciprocal: u64::MAX / u64::from(rows) + 1, pages: Vec::new() }
     }
 
+    /// The page of a row, and the range of its values within that page.
     #[inline]
     fn locate(&self, row: u32) -> (usize, Range<usize>) {
         let page = ((u128::from(self.reciprocal) * u128::from(row)) >> 64) as u32;

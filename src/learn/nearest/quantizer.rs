@@ -30,6 +30,7 @@ pub struct Quantizer {
 
 #[derive(Clone, Copy, Default)]
 struct Header {
+    /// The factor that turns the code's integers back into the vector's values.
     scale: f32,
     /// The Euclidean length of the rounded vector.
     length: f32,
@@ -98,6 +99,8 @@ impl Quantizer {
         Header::of(code).0.error.is_finite()
     }
 
+    /// Rotates a vector and rounds its values to integers from `-steps` to `steps`. The header records the
+    /// rounding error.
     fn round(self, mut vector: Vec<f64>, steps: f64) -> Target {
         assert_eq!(vector.len(), self.dimensions);
         let zeros = |length, error| Target {
@@ -186,7 +189,8 @@ impl Quantizer {
         self.bounds_of(self.product(target, code), target, share)
     }
 
-    /// Calls `visit` with the bounds of each code, except for most of those whose lower bound is above `limit`.
+    /// Calls `visit` with the number and the distance bounds of each code. It skips most of the codes whose
+    /// lower bound is above `limit`. `share` is as in `bounds`.
     #[inline]
     pub fn scan<'a>(
         self,
@@ -219,7 +223,7 @@ impl Quantizer {
         );
     }
 
-    /// The relative error of the kernel's sums.
+    /// The relative error of the single-precision sums by which `Kernel` computes exact distances.
     #[inline(always)]
     fn sum_error(self) -> f64 {
         (self.dimensions / 32 + 48) as f64 * f64::from(f32::EPSILON)

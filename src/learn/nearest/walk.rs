@@ -11,7 +11,7 @@ const APPROACH_BREADTH: usize = 16;
 /// `Reach::breadth`.
 const DISTANCES_PER_CANDIDATE: usize = 128;
 
-/// A row and its estimated distance, ordered by the latter.
+/// A row and its estimated distance, packed into one integer that sorts by the distance.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Near(i64);
 
@@ -56,6 +56,7 @@ pub struct Found {
     pub is_reliable: bool,
 }
 
+/// A set of rows, as a bitmap.
 #[derive(Default)]
 struct Marks(Vec<u64>);
 
@@ -75,20 +76,24 @@ impl Marks {
     }
 }
 
+/// The caller's filter on owners, and what a search has learned from it.
 struct Filter<'a> {
     accepts: &'a mut dyn FnMut(u32) -> bool,
     rejected: Marks,
     /// The rejected rows whose neighbours were looked at.
     crossed: Marks,
+    /// The rejected neighbours of the current row, whose own neighbours are tried next.
     bridges: Vec<u32>,
 }
 
+/// The state of one search through the graph.
 pub(super) struct Walk<'a> {
     graph: &'a Graph,
     rows: &'a Rows,
     target: &'a Target,
     visited: Marks,
     found: Found,
+    /// The search gives up after it has estimated this many distances.
     distances_max: usize,
 }
 
@@ -161,6 +166,8 @@ impl<'a> Walk<'a> {
         self.search(layer, entries, Reach { breadth, radius: f32::NEG_INFINITY }, None)
     }
 
+    /// Runs a best-first search of one layer from `entries`, and returns the nearest live rows in order.
+    /// `open` holds the candidates to follow, and `best` the results so far.
     fn search(
         &mut self,
         layer: usize,

@@ -22,7 +22,7 @@ pub struct Guard {
     /// The TLS credentials, if the endpoint uses TLS.
     pub tls: Option<Credentials>,
     /// Whether reads need a token.
-    closes_reads: bool,
+    reads_need_token: bool,
     /// The read-only token and the admin token, if they exist.
     tokens: Vec<Token>,
     site: Option<Site>,
@@ -36,7 +36,7 @@ impl Guard {
         let read_only =
             read_only.and_then(|token| token.inspect_err(|error| warn(token::about_read_token(error))).ok());
         let tokens = read_only.into_iter().chain(token::follow(&config.admin.token_file).ok()).collect();
-        Guard { tls, closes_reads: !config.admin.open_reads, tokens, site: Some(Site::of(config)) }
+        Guard { tls, reads_need_token: !config.admin.open_reads, tokens, site: Some(Site::of(config)) }
     }
 
     /// The weakest token that lets this node read from other nodes, if they ask for one.
@@ -56,7 +56,7 @@ impl Guard {
         }
         let has_token = self.knows(request);
         self.check_site(request, has_token)?;
-        if !self.closes_reads || has_token {
+        if !self.reads_need_token || has_token {
             return Ok(());
         }
         Err(Response::text(
@@ -76,7 +76,7 @@ impl Guard {
         // Scrapers and tools with a token may use any host name, because a page of another site cannot have
         // their token.
         let is_console = request.path.starts_with("/ui") || request.path == "/data";
-        if is_console || !(has_token || self.closes_reads) {
+        if is_console || !(has_token || self.reads_need_token) {
             site.check_host(request, self.tls.as_ref())?;
         }
         Ok(())

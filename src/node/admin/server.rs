@@ -101,7 +101,7 @@ pub(super) async fn serve(
 ) {
     let server = Rc::new(Server { context, counts, guard, unauthenticated: RefCell::default() });
     for id in 0u64..=u64::MAX {
-        // Connections that were displaced end now, and those that were accepted get to read their request.
+        // Yield, so that displaced connections end and newly accepted ones can read their request.
         env::yield_now().await;
         let Ok((mut stream, peer)) = listener.accept().await else {
             // The process is out of descriptors, or the connection has closed already. A pause lets other

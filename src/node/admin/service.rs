@@ -254,9 +254,9 @@ async fn watch(context: Rc<Context>, manager_bells: Vec<ManagerBell>, events: Ev
             let _ = access.directory.store_token_key().await;
         }
         let stalled = context.status.stalled();
-        for (core, still) in &stalled {
+        for (core, stalled_for) in &stalled {
             if !known.contains(core) {
-                events.emit(Event::Stall { agent: format!("core {core}").into(), took: *still });
+                events.emit(Event::Stall { agent: format!("core {core}").into(), took: *stalled_for });
             }
         }
         known = stalled.into_iter().map(|(core, _)| core).collect();

@@ -21,9 +21,9 @@ impl ClockWarning {
         let lasting = (now.0 && self.seen.0, now.1 && self.seen.1);
         self.seen = now;
         let skew = lasting.0.then(|| {
-            let (seconds, way) =
+            let (seconds, direction) =
                 (skew_ms.unsigned_abs() / 1000, if 0 < skew_ms { "ahead of" } else { "behind" });
-            format!("this node's clock is {seconds} s {way} the clocks of a majority; correct it (check NTP)")
+            format!("this node's clock is {seconds} s {direction} the clocks of a majority; correct it (check NTP)")
         });
         let lead = lasting.1.then(|| {
             format!(

@@ -29,7 +29,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 pub struct Core {
     /// In the order of the placement.
     pub agents: Vec<Box<dyn NodeAgent>>,
-    /// The indexes of the agents that were started early (`early_agents`).
+    /// The indexes of the agents that are already running, because they were started during recovery
+    /// (`early_agents`).
     pub begun: Vec<usize>,
     /// Wake the other threads that read this thread's rings or shared counters.
     pub neighbours: Vec<Arc<dyn Doorbell>>,

@@ -51,6 +51,7 @@ pub(crate) struct Reporters {
 /// Logs each change of the membership.
 pub(crate) struct MembersReporter {
     membership: SharedMembership,
+    /// The number of membership changes seen so far.
     seen: u64,
     epoch: u64,
 }

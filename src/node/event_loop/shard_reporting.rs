@@ -84,6 +84,7 @@ impl LinksReporter {
 /// Logs each new version of the catalog.
 pub(crate) struct CatalogReporter {
     directory: Directory,
+    /// The number of changes of the directory seen so far.
     seen: u64,
 }
 

@@ -18,11 +18,13 @@ const FEEDBACK_EVERY: Duration = Duration::from_millis(2);
 /// Wakes the other threads. It runs as the last agent of its thread.
 #[derive(Default)]
 pub(crate) struct Wakeups {
-    /// Each ring that the thread writes, with its count of arrivals at the last check, and its reader.
+    /// Each ring that the thread writes: its counter of pushed values, that counter's value at the last
+    /// check, and the doorbell of its reader.
     rings: Vec<(Arrivals, usize, Arc<dyn Doorbell>)>,
     /// The threads that read this thread's shared counters.
     readers: Vec<Arc<dyn Doorbell>>,
     has_worked: Arc<HasWorked>,
+    /// The earliest time at which `readers` are woken again.
     feedback_at: Instant,
 }
 

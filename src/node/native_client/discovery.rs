@@ -16,6 +16,7 @@ pub(super) struct Discovery {
     pub directory: Directory,
     /// The latest report of each node.
     versions: SortedMap<NodeId, Versions>,
+    /// The digest of the catalog that each node has sent last. `memberships` is the same for memberships.
     catalogs: SortedMap<NodeId, Digest>,
     memberships: SortedMap<NodeId, Digest>,
 }
@@ -40,7 +41,9 @@ impl Discovery {
                 }
                 let Some(catalog) = Catalog::decode(body.bytes()) else { return };
                 self.catalogs.insert(from, body.digest());
-                if catalog.signature.is_some() || self.is_over(3, &self.catalogs, |it| *it == body.digest()) {
+                if catalog.signature.is_some()
+                    || self.is_sent_by_over(3, &self.catalogs, |it| *it == body.digest())
+                {
                     let _rejected = self.directory.offer(catalog);
                 }
             }
@@ -49,7 +52,7 @@ impl Discovery {
                 self.memberships.insert(from, body.digest());
                 let (directory, current) = (&self.directory, self.directory.membership().latest());
                 let is_signed = |key| approval::is_signed(&membership, directory.config().cluster.id, key);
-                let is_attested = self.is_over(3, &self.memberships, |it| *it == body.digest());
+                let is_attested = self.is_sent_by_over(3, &self.memberships, |it| *it == body.digest());
                 if directory.has_learners()
                     && current.membership.epoch < membership.epoch
                     && (is_attested && !directory.needs_signed_nodes()
@@ -64,19 +67,25 @@ impl Discovery {
         }
     }
 
+    /// Whether a majority of the voters has reported nothing newer than this client knows.
     pub fn is_current(&self) -> bool {
         let known = self.known();
-        self.is_over(2, &self.versions, |it| it.catalog <= known.catalog && it.epoch <= known.epoch)
+        self.is_sent_by_over(2, &self.versions, |it| it.catalog <= known.catalog && it.epoch <= known.epoch)
     }
 
     /// Whether the cluster has reached a feature level at which it takes requests.
     pub fn is_served(&self) -> bool {
         level::is_served(self.directory.config().cluster.initial_level)
-            || self.is_over(3, &self.versions, |it| level::is_served(it.level))
+            || self.is_sent_by_over(3, &self.versions, |it| level::is_served(it.level))
     }
 
     /// Whether more than `1 / share` of the voters have sent a value that satisfies `counts`.
-    fn is_over<T>(&self, share: usize, sent: &SortedMap<NodeId, T>, counts: impl Fn(&T) -> bool) -> bool {
+    fn is_sent_by_over<T>(
+        &self,
+        share: usize,
+        sent: &SortedMap<NodeId, T>,
+        counts: impl Fn(&T) -> bool,
+    ) -> bool {
         let voters: NodeSet = self.directory.membership().latest().membership.voters();
         voters.len() < share * voters.iter().filter(|node| sent.get(node).is_some_and(&counts)).count()
     }

@@ -82,9 +82,13 @@ pub struct NativeClientSetup {
 #[derive(Clone, Default)]
 struct Shared {
     front_ends: OnceLock<FrontEnds>,
+    /// Set to 1 to begin a graceful shutdown.
     drain: SharedCounter,
+    /// Nonzero once the agent for group 1 has answered its open requests.
     core: SharedCounter,
+    /// Nonzero once the front end has answered its clients.
     clients: SharedCounter,
+    /// Set to 1 to stop the event loop.
     stop: SharedCounter,
     /// The number of members.
     replicas: SharedCounter,
@@ -129,6 +133,7 @@ impl NativeClientSetup {
         Ok(InlineAgentsDriver::begin(core, driver)?)
     }
 
+    /// Like `id`, but fails if the membership does not list this client.
     fn listed(&self) -> Result<NodeId, RunError> {
         let unknown = || std::io::Error::from(std::io::ErrorKind::NotFound);
         let cure = "`quorate init --clients` lists the initial clients in [[cluster.clients]]; a client that was added later needs --charter";
@@ -267,7 +272,8 @@ impl NativeClientSetup {
         (agents, network.events.expect("there is a shard"))
     }
 
-    /// The agent for group 1 and its inputs, if that group is Byzantine-tolerant.
+    /// The agent for group 1 and its inputs, if that group is Byzantine-tolerant. `roster` is the current
+    /// membership.
     fn first_group(
         &self,
         id: NodeId,

@@ -1,4 +1,4 @@
-//! [`GroupRouter`]: passes a native client's batches to their groups, as a node does for the groups that it does not host.
+//! [`GroupRouter`]: passes a native client's batches to their groups, as a node does for the groups that it does not host. A `Demand` is one request of the front end. An *era* is the span of a group's log that runs under one protocol, and some messages carry it in a tag of their group id.
 
 use super::discovery::Discovery;
 use super::routes;
@@ -36,6 +36,7 @@ pub(super) struct ShardRings {
     pub peers: BTreeMap<NodeId, PeerCounters>,
 }
 
+/// The rings into the agent for group 1: for requests, and for verified messages from the nodes.
 pub(super) type Inputs = (Producer<Demand>, Producer<Opened>);
 
 pub(super) struct Ports {
@@ -49,6 +50,7 @@ pub(super) struct Ports {
 
 struct Shard {
     rings: ShardRings,
+    /// The client state for each group of this shard.
     remotes: Remotes,
     linked: NodeSet,
     /// The sum of the links' `PeerCounters::lost`.
@@ -64,12 +66,18 @@ pub(super) struct GroupRouter {
     /// This field and `current` each hold the latest value, with the count of changes seen.
     groups: (Arc<Groups>, u64),
     current: (Arc<CurrentMembership>, u64),
+    /// Whether a majority has confirmed that the catalog is not outdated. Requests wait until then.
     is_current: bool,
+    /// Whether the front end routes keys to all groups. Until then it sends every key to group 1.
     reaches_all: bool,
+    /// The last warning, and whether it still has to be logged.
     warning: (String, bool),
+    /// When to ask the nodes again for a newer catalog or membership.
     ask_at: Instant,
     now: Instant,
+    /// The group that is currently selected on the ring of requests, and on the ring of answers.
     selections: [Selection; 2],
+    /// For each group, the requests that it cannot take yet, each with its time of arrival.
     backlogs: SortedMap<GroupId, VecDeque<(Demand, Instant)>>,
     answers: VecDeque<(GroupId, Answer)>,
     effects: Effects,
@@ -112,6 +120,8 @@ impl GroupRouter {
         }
     }
 
+    /// Follows changes of the membership and the links, and asks the nodes for a newer catalog when a link
+    /// comes up or that is due.
     fn follow_links(&mut self) {
         if let Some(current) = self.discovery.directory.membership().news(&mut self.current.1) {
             self.current.0 = current;
@@ -146,6 +156,7 @@ impl GroupRouter {
         }
     }
 
+    /// Adopts a new catalog, and gives the front end the routes to all groups once that is safe.
     fn follow_catalog(&mut self) {
         let news = self.discovery.directory.news(&mut self.groups.1);
         if let Some(groups) = &news {
@@ -159,7 +170,8 @@ impl GroupRouter {
         if !self.discovery.is_served() {
             return;
         }
-        // This ends `-LOADING`. The replicas refuse what their actual level lacks.
+        // Setting a feature level ends `-LOADING`. The newest is safe to claim, because the replicas refuse
+        // the commands that their actual level lacks.
         self.ports.routes.latest().groups[&GROUP_ONE].level.set(level::NEWEST);
         if self.reaches_all && news.is_none() || !self.is_current {
             return;
@@ -278,6 +290,7 @@ impl GroupRouter {
         count
     }
 
+    /// Pushes the pending messages and answers into their rings. Returns how many there were.
     fn hand_over(&mut self) -> usize {
         let mut count = self.effects.outgoing.len();
         for mut sent in self.effects.outgoing.drain(..) {

@@ -21,6 +21,7 @@ pub(super) fn first_only(catalog: &Catalog, facts: &Facts) -> Routes {
     Routes { router, shards: 1, front_ends, groups: [(GROUP_ONE, Arc::new(first))].into() }
 }
 
+/// Routes each key to the group that owns it.
 pub(super) fn all(groups: &Groups, before: &Routes) -> Routes {
     let first = &before.groups[&GROUP_ONE];
     let view = |group: &Group| match group.id {

@@ -85,6 +85,8 @@ struct Common<'a> {
     tls: Option<Credentials>,
 }
 
+/// Builds the node. For each shard, `begun` has the parts that were created before its recovery, and `booted`
+/// the recovered state.
 pub fn assemble(
     directory: &Directory,
     attack_plan: Option<AttackPlan>,
@@ -258,7 +260,8 @@ impl Common<'_> {
         Ok(((ServiceOptions { address, limits: HttpLimits::default() }, guard), token))
     }
 
-    /// The attacks of a node that was started with `--byzantine`, and the number of the current one.
+    /// The attacks of a node that was started with `--byzantine` for testing, and the number of the current
+    /// one.
     fn prepare_attacks(&self, attack_plan: &AttackPlan) -> Result<(Vec<Coalition>, SharedCounter), RunError> {
         let turn = if self.is_embedded { Ok(SharedCounter::new(1)) } else { byzantine::watch(attack_plan) };
         let turn = turn.map_err(machine("cannot start the thread for --byzantine", MORE_PROCESSES))?;

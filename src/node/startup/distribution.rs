@@ -23,6 +23,7 @@ pub(super) struct Distribution<'t> {
     threads: &'t Threads,
     shard: u8,
     agents: Vec<(Role, Box<dyn NodeAgent>)>,
+    /// Additional agents without a role of their own. Each runs on the thread of its `host` role.
     helpers: Vec<Helper>,
     /// The rings between the shard's threads. `None` if the shard has further rings that are not listed, so
     /// that each thread must wake all others.
@@ -41,7 +42,8 @@ pub(super) struct Share {
 }
 
 impl<'t> Distribution<'t> {
-    /// `has_own_rings` is for an embedded node, and for one that a test makes Byzantine.
+    /// `has_own_rings` says that the shard has rings which `Wired::crossings` does not list, as in an
+    /// embedded node or one that a test makes Byzantine.
     pub fn new(threads: &'t Threads, shard: u8, wired: &mut Wired, has_own_rings: bool) -> Distribution<'t> {
         let (agents, helpers) = (std::mem::take(&mut wired.agents), std::mem::take(&mut wired.helpers));
         let crossings = (!has_own_rings).then(|| std::mem::take(&mut wired.crossings));
@@ -82,6 +84,8 @@ impl<'t> Distribution<'t> {
         }
     }
 
+    /// The agent that wakes the threads which read this thread's rings and counters. `None` if the rings are
+    /// not all known.
     fn wakeups(&self, thread: usize) -> Option<Wakeups> {
         let (placement, mut wakeups) = (&self.threads.placement, Wakeups::default());
         for CrossThreadRing { to, arrivals, .. } in
@@ -91,7 +95,8 @@ impl<'t> Distribution<'t> {
         }
         let published = FEEDBACK.iter().filter(|(role, _)| placement.cores[thread].contains(role));
         let mut readers = Vec::from_iter(published.flat_map(|(_, readers)| readers.iter().copied()));
-        // Only a shard's sole front end writes to the replica itself.
+        // A front end needs this feedback only if it is the shard's only one, because only then does it write
+        // to the replica's ring directly.
         readers.retain(|role| *role != Role::Take || placement.threads_of(Role::Take).count() == 1);
         for (other, roles) in placement.cores.iter().enumerate().filter(|(other, _)| *other != thread) {
             if roles.iter().any(|role| readers.contains(role)) {

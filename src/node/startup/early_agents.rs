@@ -12,8 +12,9 @@ use quorate_runtime::io::{Completion, Driver};
 /// An agent that starts early, with its index on its thread.
 pub(crate) type EarlyAgent = (usize, Box<dyn NodeAgent>);
 
-/// Runs the early agents until the thread's other agents arrive on `whole`, and returns the merged core.
-/// Returns `None` if the node stops first. In both cases the main thread must ring this driver's doorbell.
+/// Runs the early agents until the thread's other agents arrive on `whole`, and returns the `Core` with all
+/// of them. Returns `None` if the node stops first. In both cases the main thread must ring this driver's
+/// doorbell.
 pub(crate) fn run(
     mut agents: Vec<EarlyAgent>,
     whole: &Receiver<Core>,

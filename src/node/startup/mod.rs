@@ -201,7 +201,8 @@ fn stop_in_order(threads: &mut Threads, directory: &groups::Directory, endings: 
     threads.close_logs(&directory.storage().damage.logs());
 }
 
-/// Appends what `placement.cores = "auto"` has chosen. `Event` is a released type, so the choice cannot have an event of its own.
+/// Appends what `placement.cores = "auto"` has chosen to the description of the kernel interface in the start
+/// event.
 fn with_placement(kernel: &str, source: Option<&reload::Source>) -> String {
     let choice = source.and_then(|source| source.layers.automatic_placement().ok()?);
     choice.map_or(kernel.into(), |choice| format!("{kernel}; {}", choice.explain()))

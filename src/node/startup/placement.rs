@@ -1,4 +1,4 @@
-//! [`Placement`]: which roles of a shard share a thread.
+//! [`Placement`]: which roles of a shard share a thread. A *role* is one stage of the pipeline: `rx` and `tx` do peer I/O, `open` verifies and `seal` authenticates frames, `take` and `reply` are a front end, and `replica`, `log` and `store` order, persist and apply the commands.
 //!
 //! A thread's roles are in pipeline order, so that one turn carries a batch through all of them.
 
@@ -7,7 +7,7 @@ use quorate_runtime::config::cores::{Cores, Role};
 
 /// The most front ends of a node. Each has its own rings to each shard, and a share of the node's limits.
 const FRONT_ENDS_MAX: usize = 128;
-/// Peers are divided among the threads that authenticate, so more would rarely have work.
+/// The most threads that authenticate. Peers are divided among them, so more would rarely have work.
 const AUTHENTICATORS_MAX: usize = 8;
 
 /// The roles of each thread of a shard. All shards have the same placement.
@@ -59,7 +59,8 @@ impl Placement {
         self.threads_of(Role::Open).any(|thread| thread != self.core_of(Role::Replica))
     }
 
-    /// Whether a long command leaves the shard able to exchange heartbeats and votes.
+    /// Whether the store has a thread apart from consensus and the network, so that the shard can exchange
+    /// heartbeats and votes during a long command.
     pub(crate) fn is_store_apart(&self) -> bool {
         let roles = &self.cores[self.core_of(Role::Store)];
         roles.iter().all(|role| matches!(role, Role::Store | Role::Take | Role::Reply))

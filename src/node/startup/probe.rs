@@ -21,7 +21,8 @@ impl DataPlaneProbe {
     pub(crate) fn new(ask: Sender<Question>, doorbell: Arc<dyn Doorbell>) -> DataPlaneProbe {
         DataPlaneProbe { ask, doorbell }
     }
-    /// Lets the replica sign with another key once the group's members list it.
+    /// Gives the replica this node's next key, with which it signs once the group's membership lists that
+    /// key.
     pub(crate) fn hold(&self, key: &SecretKey) {
         // If the channel is full, the replica is stalled anyway. The key is on disk, and is loaded at the
         // next start.
@@ -40,8 +41,8 @@ impl Probe for DataPlaneProbe {
     fn ask(&self, ask: Ask, answer: Give<Answer>) {
         let question = match ask {
             Ask::LinearizableRead => {
-                let could = move || answer.give(Ok("a linearizable read succeeded".to_string()));
-                Question::Read(Box::new(could))
+                let on_success = move || answer.give(Ok("a linearizable read succeeded".to_string()));
+                Question::Read(Box::new(on_success))
             }
             Ask::TransferLeader { to } => {
                 Question::Transfer { to, answer: Box::new(|verdict| answer.give(verdict)) }

@@ -49,8 +49,9 @@ struct Schedule {
     /// The pause between the passes of a series. It doubles while the released memory is soon used again, as
     /// happens with the buffers of a continuous backup.
     pause_ticks: u64,
+    /// Whether the excess has grown again during the current series.
     has_regrown: bool,
-    /// The most stored bytes since the last deletion.
+    /// The largest logical size since keys were last deleted in bulk. A fall from it resets `pause_ticks`.
     most_stored: i64,
 }
 

@@ -70,11 +70,12 @@ impl Source<'_> {
         new.resolve().map_err(|error| error.to_string())?;
         let changed =
             new.all().zip(self.layers.all()).filter(|(new, old)| new.1 != old.1).map(|(new, _)| new.0.key);
-        let (taken, left): (Vec<_>, Vec<_>) = changed.partition(|key| RELOADABLE.contains(key));
+        let (reloaded_keys, restart_keys): (Vec<_>, Vec<_>) =
+            changed.partition(|key| RELOADABLE.contains(key));
         // Validate the mixture of old and new settings too. For example, the old address may not be safe
         // without a password.
         let mut mixed = self.layers.clone();
-        for key in &taken {
+        for key in &reloaded_keys {
             mixed.settings.remove(key);
             mixed.settings.extend(new.settings.get(key).map(|setting| (*key, setting.clone())));
         }
@@ -94,11 +95,11 @@ impl Source<'_> {
         };
         configure_process(&config);
         self.layers = mixed;
-        let left = if left.is_empty() {
+        let restart_keys = if restart_keys.is_empty() {
             String::new()
         } else {
-            format!("; only a restart changes {}", left.join(", "))
+            format!("; only a restart changes {}", restart_keys.join(", "))
         };
-        Ok(format!("reloaded {}{left}", [files, &taken].concat().join(", ")))
+        Ok(format!("reloaded {}{restart_keys}", [files, &reloaded_keys].concat().join(", ")))
     }
 }

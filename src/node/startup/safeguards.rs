@@ -1,10 +1,16 @@
-//! The files that guard a data directory against going back in time, and the thread that keeps them up to date.
+//! The files that guard a data directory against going back in time, and the thread that keeps them up to
+//! date.
 //!
-//! - `peers` holds the last incarnation and log position seen of each peer (`net::continuity`). It is not synced: an old or torn copy
-//!   only holds less evidence. Each shard has its own log positions, so shard N has `peers-N`.
-//! - `rolled-back` holds the reason for which this node stopped after a rollback. The node does not start while it exists.
+//! A *rollback* is the replacement of a data directory by an older copy. An *incarnation* numbers one run of
+//! a node's process. The *superblock* is the file that identifies the directory.
+//!
+//! - `peers` holds the last incarnation and log position seen of each peer (`net::continuity`). It is not
+//!   synced: an old or torn copy only holds less evidence. Each shard has its own log positions, so shard N
+//!   has `peers-N`.
+//! - `rolled-back` holds the reason for which this node stopped after a rollback. The node does not start
+//!   while it exists.
 //! - `members` holds the cluster's nodes (`members::stored`).
-//! - `ballast` holds a part of the disk's reserve (`groups::disk`).
+//! - `ballast` holds a part of the disk's reserve, the space that client writes may not use (`groups::disk`).
 //! - The superblock records the feature level, so that a release that lacks the level refuses the directory.
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
@@ -32,7 +38,8 @@ const ROLLED_BACK: &str = "rolled-back";
 const PERIOD: Duration = Duration::from_millis(250);
 /// How often the disk is checked in one period, while writes could use up its reserve within a period.
 const CHECKS_NEAR_RESERVE: u32 = 25;
-/// `peers` is a digest followed by one row for each position: incarnation, log position and generation, little endian.
+/// `peers` is a digest followed by one row for each node position (1 to 63). A row holds the incarnation, log
+/// position and generation of the node's `PeerCounters`, little endian.
 const ROW_BYTES: usize = 24;
 const ROWS: usize = 64;
 
@@ -220,6 +227,7 @@ impl Files {
         Ok((files, removed))
     }
 
+    /// Writes what has changed: the members, the feature level in the superblock, and each shard's `peers`.
     fn update(&mut self) -> io::Result<()> {
         self.members.update()?;
         let level = self.levels.in_force.get().max(self.levels.wanted.get());
@@ -232,6 +240,7 @@ impl Files {
 }
 
 impl MembersFile {
+    /// Stores the membership if its epoch is newer than the file's, and signals this node's removal.
     fn update(&mut self) -> io::Result<()> {
         let (config, current) = (self.directory.config(), self.directory.membership().latest());
         let membership = self.directory.unlogged().removal.get().unwrap_or(&current.membership);
@@ -240,8 +249,8 @@ impl MembersFile {
         if membership.epoch <= self.epoch {
             return Ok(());
         }
-        // Once the file records its removal, the node cannot start again. So it hands over its local writes
-        // first.
+        // Once the file records its removal, the node cannot start again. So it first hands the writes that
+        // only it holds to the other members.
         if is_removed && self.directory.has_local_writes() && self.directory.unlogged().is_refused.get() == 0
         {
             return Ok(());
@@ -270,6 +279,7 @@ impl PeersFile {
     }
 }
 
+/// The peers that are not native clients, each with the byte offset of its row.
 fn members(peers: &Peers) -> impl Iterator<Item = (usize, &PeerCounters)> {
     peers.iter().filter(|(id, _)| !is_client(**id)).map(|(id, peer)| (usize::from(id.0) * ROW_BYTES, peer))
 }
@@ -287,6 +297,7 @@ fn rows(peers: &Peers) -> Vec<u8> {
     rows
 }
 
+/// Loads the peers' counters from the file. A missing or torn file is ignored.
 fn restore(path: &Path, peers: &Peers) {
     let (mut digest, mut rows) = ([0; 32], [0; ROWS * ROW_BYTES]);
     let read = File::open(path)

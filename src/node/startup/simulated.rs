@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 pub use snapshots::check_of;
 
-/// Everything of a simulated node but its agents.
+/// All parts of a simulated node except its agents.
 pub struct Services {
     pub status: Arc<Status>,
     /// Reaches all shards and groups.
@@ -36,13 +36,14 @@ pub struct Services {
     /// Serves admin connections.
     pub endpoint: Endpoint,
     removed: Receiver<()>,
-    /// One for each shard.
+    /// Publishes the status and metrics. There is one for each shard.
     watches: Vec<Watch>,
     report_at: Instant,
 }
 
 impl Services {
-    /// Starts the tasks. `wire` connects the agents of each shard, and must take them out of its result.
+    /// Starts the tasks. `wire` connects the agents of each shard, and must move the agents out of the
+    /// `Wired` that it returns.
     pub fn start(
         directory: &Directory,
         booted: Vec<BootedShard>,

@@ -1,5 +1,8 @@
-//! Starts and stops the threads of a node's data plane. Each of them, called a *core*, runs an event loop.
-//! One further thread recovers the stored state, while the cores already answer clients with `-LOADING`.
+//! Starts and stops the threads of a node's data plane. Each of them, called a *core*, runs an event loop
+//! over its *agents*, the stages of the pipeline. One further thread recovers the stored state. Meanwhile the
+//! cores already run the *early agents*, which answer clients with `-LOADING`.
+//!
+//! A *doorbell* wakes a sleeping thread, and a *ring* here is an io_uring.
 
 use super::early_agents::{self, EarlyAgent};
 use super::placement::Placement;
@@ -30,7 +33,7 @@ use std::time::Duration;
 
 /// How often a graceful shutdown checks whether it is done.
 pub(crate) const DRAIN_PAUSE: Duration = Duration::from_millis(5);
-/// A log on a full disk may be unable to close.
+/// How long a shutdown waits for the logs to close. A log on a full disk may be unable to.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 /// The locked memory of one thread: its two queues, its buffer ring and its registered write buffers.
 const RING_LOCKED_BYTES: u64 = 96 << 10;
@@ -45,9 +48,12 @@ const READING: UringOptions = UringOptions {
     ..UringOptions::NODE
 };
 
+/// The reason for a shutdown after which the node restarts by itself.
 pub(super) const REPAIRED: &str = "its files are repaired, and the node starts again";
 
-/// A message from a data-plane thread or the recovery thread to the main thread.
+/// A message from a data-plane thread or the recovery thread to the main thread. Recovery sends `Known` when
+/// it has found the incarnation and the groups, and `Booted` when it has read all shards. A core sends
+/// `Started` and `Ended`.
 enum ThreadEvent {
     Known(Origin, Directory),
     Booted(Vec<BootedShard>),
@@ -62,10 +68,13 @@ pub(crate) type Place = (usize, usize);
 pub struct Threads {
     pub placement: Placement,
     doorbells: Vec<Arc<dyn Doorbell>>,
-    aheads: Vec<Sender<Vec<EarlyAgent>>>,
+    /// For each thread, the channel that hands it its early agents.
+    early_agent_channels: Vec<Sender<Vec<EarlyAgent>>>,
+    /// For each thread, the channel that hands it its remaining agents after recovery.
     cores: Vec<Sender<Core>>,
     thread_events: Receiver<ThreadEvent>,
     handles: Vec<std::thread::JoinHandle<()>>,
+    /// Set to 1 to end the event loops.
     pub(crate) stop: SharedCounter,
     /// A description of the kernel's I/O features, for the log.
     pub(crate) ring: String,
@@ -75,6 +84,7 @@ pub struct Threads {
 
 /// The report that a core's thread sends once it has created its driver.
 struct ThreadReady {
+    /// The optional io_uring features that the kernel has granted.
     granted: Acceleration,
     index: usize,
     doorbell: Arc<dyn Doorbell>,
@@ -95,7 +105,7 @@ impl Threads {
         let mut threads = Threads {
             placement,
             doorbells: Vec::new(),
-            aheads: Vec::new(),
+            early_agent_channels: Vec::new(),
             cores: Vec::new(),
             thread_events,
             handles: Vec::new(),
@@ -115,7 +125,7 @@ impl Threads {
         // The recovery thread is never joined. It ends when it has finished, or with the process.
         spawn("reading", reading)?;
         for index in 0..count {
-            let (ahead, aheads) = bounded(1);
+            let (ahead, early_agent_channels) = bounded(1);
             let (hand, whole) = bounded(1);
             let (tell, tell_bell, options) = (tell.clone(), tell_bell.clone(), ring_options(config));
             let wanted = acceleration(config);
@@ -129,12 +139,13 @@ impl Threads {
                     granted: driver.acceleration(),
                     is_placed,
                 };
-                let ended =
-                    guarded(|| core_thread((options, wanted), &tell, tell_bell, bell, &aheads, &whole));
+                let ended = guarded(|| {
+                    core_thread((options, wanted), &tell, tell_bell, bell, &early_agent_channels, &whole)
+                });
                 let _ = tell.send(ThreadEvent::Ended(ended));
             };
             threads.handles.push(spawn(&format!("core-{index}"), body)?);
-            threads.aheads.push(ahead);
+            threads.early_agent_channels.push(ahead);
             threads.cores.push(hand);
         }
         drop(tell_bell);
@@ -169,7 +180,7 @@ impl Threads {
     pub fn run_ahead(&mut self, agents: Vec<(Place, Box<dyn NodeAgent>)>) {
         let mut by_core: Vec<Vec<EarlyAgent>> = self.cores.iter().map(|_| Vec::new()).collect();
         agents.into_iter().for_each(|((core, slot), agent)| by_core[core].push((slot, agent)));
-        for (hand, agents) in self.aheads.drain(..).zip(by_core) {
+        for (hand, agents) in self.early_agent_channels.drain(..).zip(by_core) {
             // A thread that has exited has reported its error already.
             let _ = hand.send(agents);
         }
@@ -243,7 +254,8 @@ impl Threads {
         });
     }
 
-    /// Makes the logs complete their mirrors, so that the next start can also repair the end of each log.
+    /// Makes each log complete its mirror, the copy from which damage is restored, so that the next start can
+    /// also repair the end of the log.
     pub(crate) fn close_logs(&self, logs: &[Arc<Health>]) {
         logs.iter().for_each(|log| log.is_closing.set(1));
         self.wake_until(CLOSE_WITHIN, || logs.iter().all(|log| log.is_closed.get() != 0));
@@ -301,8 +313,8 @@ impl Threads {
         })
     }
 
-    /// Waits for the error of a thread that could not start. Such a thread drops its sender of doorbells
-    /// before it reports the error.
+    /// Waits for the error of a thread that could not start. The error may still be on its way, because such
+    /// a thread closes its `ThreadReady` channel first.
     fn await_error(&self) -> RunError {
         match self.thread_events.iter().find(|event| matches!(event, ThreadEvent::Ended(_))) {
             Some(ThreadEvent::Ended(Err(error))) => error,
@@ -325,7 +337,7 @@ impl Threads {
 impl Drop for Threads {
     fn drop(&mut self) {
         self.stop.set(1);
-        self.aheads.clear();
+        self.early_agent_channels.clear();
         self.cores.clear();
         self.doorbells.iter().for_each(|doorbell| doorbell.ring());
         // A thread reports its own panic.
@@ -422,7 +434,7 @@ fn describe(driver: &Uring) -> String {
     }
 }
 
-/// The options of a data plane thread's ring.
+/// The io_uring options of a data plane thread.
 pub(crate) fn ring_options(config: &Resolved) -> UringOptions {
     UringOptions {
         spin: config.placement.spin,
@@ -482,14 +494,14 @@ fn core_thread(
     tell: &Sender<ThreadEvent>,
     tell_bell: Sender<ThreadReady>,
     bell: impl FnOnce(&Uring) -> ThreadReady,
-    aheads: &Receiver<Vec<EarlyAgent>>,
+    early_agent_channels: &Receiver<Vec<EarlyAgent>>,
     whole: &Receiver<Core>,
 ) -> Result<(), RunError> {
     let mut driver = Uring::accelerated(options, wanted)?;
     // The main thread keeps the receivers for as long as it needs these messages.
     let _ = tell_bell.send(bell(&driver));
     drop(tell_bell);
-    let Ok(agents) = aheads.recv() else { return Ok(()) };
+    let Ok(agents) = early_agent_channels.recv() else { return Ok(()) };
     let Some(core) = early_agents::run(agents, whole, &mut driver)? else { return Ok(()) };
     event_loop::run(core, &mut driver, || drop(tell.send(ThreadEvent::Started)))?;
     Ok(())

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
-/// Bounds of the unfinished handshakes per shard, which are otherwise an eighth of its connections.
+/// Each front end allows an eighth of its share of the connections to be in a handshake, within these bounds.
 const HANDSHAKES_MIN: usize = 64;
 const HANDSHAKES_MAX: usize = 4096;
 const DAY_SECONDS: i64 = 86_400;
@@ -73,7 +73,8 @@ fn front_ends(config: &Resolved) -> usize {
     each * usize::from(config.cluster.shards)
 }
 
-/// Puts `take` and `reply` of one front end on a TLS layer, if there is TLS and `address` is no Unix socket.
+/// Puts the two agents of a front end, `take` (reads commands) and `reply` (sends results), on a TLS layer,
+/// if there is TLS and `address` is not a Unix socket.
 pub(crate) fn secure(
     tls: Option<&Reloading>,
     address: &str,
@@ -100,6 +101,7 @@ struct Watch {
 }
 
 impl Watch {
+    /// Reloads the files, and logs an error that has occurred twice in a row.
     fn look(&mut self) {
         match self.credentials.reload() {
             Ok(_) => self.failure = None,
@@ -140,11 +142,13 @@ struct Secured {
     agent: Box<dyn NodeAgent>,
     /// Both agents run on one thread, so nobody waits for this lock.
     layer: Arc<Mutex<Layer>>,
+    /// The agent's index on its thread, by which completions are addressed to it.
     slot: u8,
     /// Whether this agent accepts the connections. It then gets the completions of the layer's own operations, and runs the layer.
     listens: bool,
 }
 
+/// Passes the layer's pending completions to the agent. Returns their number.
 fn deliver(layer: &mut Layer, slot: u8, agent: &mut dyn NodeAgent, driver: &mut dyn Driver) -> usize {
     let mut count = 0;
     while let Some(completion) = layer.completion(slot) {

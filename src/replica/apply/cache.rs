@@ -1,5 +1,5 @@
-//! Per-shard value cache I/O: reads cold values through the driver and evicts from the shard's groups
-//! round-robin.
+//! The I/O of a shard's cache of long values. It reads *cold* values, which are on disk only, through the
+//! driver, and evicts from the shard's groups round-robin.
 
 use super::shared::Shared;
 use super::{ApplyAgent, HostedMachine};
@@ -16,6 +16,7 @@ use quorate_store::values::{Read, Values};
 use std::io;
 use std::time::Duration;
 
+/// The maximum number of disk reads in flight.
 const READS_MAX: usize = 64;
 /// Buffers of this size are reused.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -28,7 +29,9 @@ const GROUPS_PER_TURN: usize = 64;
 
 struct OpenFile {
     id: FileId,
+    /// The reads in flight.
     reads: u32,
+    /// Whether it was read since unused files were last closed.
     was_used: bool,
 }
 
@@ -36,11 +39,13 @@ pub(super) struct Cache {
     files: ValueFiles,
     /// The agent's index on its thread.
     pub slot: u8,
+    /// The open files, by segment.
     open: SortedMap<u32, OpenFile>,
     close_at: Option<Instant>,
     /// Reads in flight, by token value.
     running: SortedMap<u64, (Read, Instant)>,
     latency: Histogram<u64>,
+    /// The number of reads started so far, which is also the token of the last.
     started: u64,
     buffers: Vec<Buffer>,
     /// The groups that wait for reads.
@@ -220,7 +225,7 @@ pub(super) fn report_memory(storage: &Storage, to: &mut dyn Report) {
 }
 
 impl Shared {
-    /// Whether values are being evicted to disk anyway, which makes a checkpoint cheap.
+    /// Whether values are being evicted to disk anyway, which makes a snapshot cheap.
     #[inline]
     pub fn is_evicting(&self) -> bool {
         self.cache.as_ref().is_some_and(|cache| cache.values().is_evicting())

@@ -1,9 +1,13 @@
-//! Captures a group's state for a backup or a resize, at the moment when a [`Marker`] executes on this replica.
+//! Captures a group's state for a backup or a resize, at the moment when a [`Marker`] executes on this
+//! replica. The captured state is then sent in steps through an *outlet*, a channel to the thread that has
+//! asked for it.
 //!
-//! A marker is an ordinary read of a random key, so it needs no feature level. Sent through the log, it selects the same state on every
-//! member. Sent as a linearizable read, it selects a state that holds every acknowledged write.
+//! A marker is an ordinary read of a random key, so it needs no feature level. Sent through the log, it
+//! selects the same state on every member. Sent as a linearizable read, it selects a state that holds every
+//! acknowledged write.
 //!
-//! A replica waits for the *hash* of a marker. So a faulty member cannot submit the marker before all the others wait for it.
+//! A replica is told only the *hash* of the marker to wait for. So a faulty member cannot submit the marker
+//! before all the others wait for it.
 
 use super::HostedMachine;
 use super::hosted::Hosted;
@@ -29,7 +33,8 @@ fn offer<T>(sender: &SyncSender<T>, held: &mut Option<T>, value: T) -> Option<bo
 }
 
 impl<M: HostedMachine> Hosted<M> {
-    /// Must be called after `batch` is applied or queried and before its reply is sent.
+    /// Begins a capture if `batch` is an awaited marker. `is_entry` means that it came through the log. Must
+    /// be called after `batch` is applied or queried and before its reply is sent.
     #[inline]
     pub(super) fn capture_at_marker(&mut self, batch: &[u8], is_entry: bool) {
         if batch.len() == MARKER_BYTES && batch.ends_with(KEY_SUFFIX) {
@@ -37,7 +42,8 @@ impl<M: HostedMachine> Hosted<M> {
         }
     }
 
-    /// An eventual group has no common log, so only its checkpoints are shipped.
+    /// Records an entry for the continuous backup. An eventually consistent group has no common log, so only
+    /// its checkpoints are backed up.
     #[inline(never)]
     pub(super) fn record_for_backup(&self, entry: &Entry, budget: &Budget) {
         if !self.is_eventual {
@@ -61,8 +67,8 @@ impl<M: HostedMachine> Hosted<M> {
             self.keyspace_mut().set_copy(Some(*order.clone()));
             return self.exporting.push(capture);
         }
-        // The export must begin before the reply is sent, so a round that this entry closes is aggregated
-        // immediately.
+        // The export must begin before the reply is sent. So the work that this entry has deferred, such as
+        // aggregating a round of training, is finished immediately.
         self.applier_mut().finish_work();
         let applier = self.applier();
         let id = SnapshotId {

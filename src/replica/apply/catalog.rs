@@ -1,4 +1,5 @@
-//! [`CatalogOffers`] hands the catalog in group 1's state to the node's directory.
+//! [`CatalogOffers`] passes the catalog in group 1's state to the node's directory of groups, which checks it
+//! and may reject it.
 
 use crate::groups::Directory;
 use quorate_catalog::Catalog;

@@ -1,4 +1,9 @@
 //! Applies committed entries, answers reads, and routes the replies.
+//!
+//! An entry is *held* until it can be applied. A batch's *origin* is the front end or native client that
+//! submitted it. A *fast read* is a native client's read that each replica answers without ordering it. A
+//! replica is *fenced* while its state is known to be wrong, and then sends no replies. A *marker* is a batch
+//! without effect on the data, for which some task waits.
 
 use super::HostedMachine;
 use super::expiry::Read;
@@ -27,7 +32,9 @@ const OVERTAKEN_MAX: usize = 256;
 /// The fields of a [`Decided::Commit`].
 pub(super) struct Committed {
     pub entry: Entry,
+    /// When the replica learned that the entry is committed.
     pub at: Instant,
+    /// Whether the entry's origin has reported that it no longer waits for the replies.
     pub is_answered: bool,
 }
 
@@ -222,7 +229,7 @@ impl<M: HostedMachine> Hosted<M> {
         Replies { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(commands), spent: 0 }
     }
 
-    /// Shows an applied entry to the counters, to the backup and to whatever waits for a marker.
+    /// Passes an applied entry to the counters and the backup, and handles it if it is a marker.
     #[inline]
     fn note_entry(&mut self, shared: &mut Shared, entry: &Entry, admission: Admission) {
         let is_coordination = entry.body.bytes().first() == Some(&coordination::OPCODE);
@@ -244,7 +251,8 @@ impl<M: HostedMachine> Hosted<M> {
         }
     }
 
-    /// This node's own batch was stale, so the log holds batches of a later start of the node.
+    /// One of this node's batches was rejected as stale, so the log holds batches of a later incarnation of
+    /// the node. Records the newest, which makes the node stop.
     #[cold]
     fn note_later_incarnation(&self, shared: &mut Shared) {
         let origins = self.applier().sessions().lanes().map(|(origin, _)| origin);
@@ -389,7 +397,8 @@ impl<M: HostedMachine> Hosted<M> {
         })
     }
 
-    /// Answers other connections' reads whose values are in memory. Returns how many.
+    /// While the first read waits, answers the reads of other connections whose values are in memory. Returns
+    /// how many.
     fn overtake_cold_reads(&mut self, shared: &mut Shared) -> usize {
         let before = self.waiting.len();
         let mut at = 1;

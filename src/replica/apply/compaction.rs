@@ -1,4 +1,8 @@
-//! The store's part in a compaction (`groups::compaction`).
+//! The store's part in a compaction, which erases deleted data from a node's files (`groups::compaction`).
+//!
+//! The compaction drives each group by *markers*, which are batches without effect on the data that the node
+//! submits through the log. At a purge marker the store checks whether its state still has *remains* of
+//! deleted data. Once it has none, the group is *purged*, and snapshots from the next slot on are clean.
 
 use super::HostedMachine;
 use super::hosted::Hosted;
@@ -8,9 +12,11 @@ use quorate_core::base::{GroupId, Instant, Origin, level, lock};
 use quorate_core::wire::compaction::Marker;
 use std::path::Path;
 
-/// Each purge in a long pass requests this many more for the next period, so a short pass wastes few.
+/// While remains are left, each purge marker asks for this many more in the next period. So a long purge
+/// speeds up, and a short one wastes few markers.
 const PURGES_GROWTH: u64 = 4;
 
+/// The report for a group whose feature level is too low to erase all deleted data.
 fn below_level(data: &Path, group: GroupId) -> Kept {
     let why = format!(
         "the group is below feature level {}, so parts of deleted data stay in its state; finish the upgrade",
@@ -20,8 +26,8 @@ fn below_level(data: &Path, group: GroupId) -> Kept {
 }
 
 impl<M: HostedMachine> Hosted<M> {
-    /// Handles an applied marker. Only this node's markers count, because other nodes' markers do not prove
-    /// that it has caught up.
+    /// Handles an applied marker, and records the group's progress in the running compaction. Only this
+    /// node's markers count for that, because other nodes' markers do not prove that it has caught up.
     #[cold]
     pub(super) fn note_marker(&mut self, shared: &Shared, marker: Marker, (origin, sequence): (Origin, u64)) {
         if marker == Marker::Snapshot

@@ -2,8 +2,9 @@
 //! replicas compute a digest.
 //!
 //! Under load, this is the first slot of each `store.compare_interval` of log time, or the next checkpoint if
-//! the protocol requests digests anyway. An idle group uses its last slot (`idle`). A repair chooses its own
-//! rendezvous.
+//! the protocol requests digests anyway. An idle group uses its last slot (`idle`). A repair chooses a
+//! *rendezvous*: a future log time at which all replicas compute a digest, so that they do so at the same
+//! slot.
 //!
 //! Each digest comes with a fingerprint of the entries in the current and previous intervals, which is used
 //! to compare logs.
@@ -28,7 +29,9 @@ const NEVER: Stamp = Stamp(u64::MAX);
 /// What to do at a rendezvous besides computing the digest.
 #[derive(Clone, Copy, Default)]
 struct RendezvousActions {
+    /// Write the state out for the repair.
     exports: bool,
+    /// Stop applying entries, because this replica is the one under repair.
     pauses: bool,
 }
 
@@ -100,6 +103,7 @@ impl Comparing {
     fn update_next(&mut self) {
         self.next = self.rendezvous.iter().map(|(_, at, _)| *at).fold(self.interval_end, Stamp::min);
     }
+    /// Sets or cancels the rendezvous for the repair of `peer`, or of this replica for `None`.
     fn arm(&mut self, peer: Option<NodeId>, rendezvous: Option<(Stamp, RendezvousActions)>) {
         self.rendezvous.retain(|(other, ..)| *other != peer);
         self.rendezvous.extend(rendezvous.map(|(at, duties)| (peer, at, duties)));
@@ -155,6 +159,7 @@ impl<M: HostedMachine> Hosted<M> {
         }
     }
 
+    /// Handles a command of the snapshot manager.
     pub(super) fn command(&mut self, shared: &mut Shared, command: Command) {
         let (slot, now) = (self.applier().applied(), self.applier().timestamp());
         match command {
@@ -226,6 +231,8 @@ impl<M: HostedMachine> Hosted<M> {
         shared.paused = shared.paused + usize::from(is_paused) - usize::from(was_paused);
     }
 
+    /// Sends a digest to the snapshot manager for comparison. `is_due` means that the other replicas compute
+    /// one at this slot too.
     pub(super) fn report_digest(&self, shared: &mut Shared, slot: Slot, digest: Digest, is_due: bool) {
         if !shared.compare_interval.is_zero() && self.is_comparable() {
             let (log, holders) = (self.comparing.digested_log, self.holders());
@@ -237,6 +244,7 @@ impl<M: HostedMachine> Hosted<M> {
         !self.has_own_log()
     }
 
+    /// The members that hold the state, which are all except witnesses.
     fn holders(&self) -> Option<StateHolders> {
         let (_, members) = self.applier().sessions().members().now()?;
         let all = members.nodes().without(members.witnesses);

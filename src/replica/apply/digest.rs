@@ -18,16 +18,18 @@ pub(super) struct Digests {
     pace: Option<Pace>,
     /// Whether the protocol is waiting for the digest in progress.
     is_checkpoint: bool,
-    /// Whether the digest in progress is compared as soon as it is done.
+    /// Whether the other replicas compute the digest in progress too, so that it is compared as soon as it is
+    /// done.
     is_due: bool,
-    /// Whether the newest digest was not compared. If the group stays idle at that checkpoint, it needs
-    /// another.
+    /// Whether the newest digest was made for a checkpoint and not compared. If the group then stays idle, it
+    /// computes another for comparison.
     pub is_uncompared: bool,
     /// The slot of the previous request, or of the last restored snapshot.
     previous: Slot,
 }
 
 impl Digests {
+    /// No digest in progress, for a state at the slot `previous`.
     pub fn after(previous: Slot) -> Digests {
         Digests {
             requested: None,

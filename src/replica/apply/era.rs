@@ -1,7 +1,8 @@
-//! The store's part in a protocol switch (`replica::agent::switching`): publishes the stop slot and begins
-//! the next era from it.
+//! The store's part in a protocol switch (`replica::agent::switching`). An *era* is the period in which a
+//! group runs one protocol. The old era ends at its *stop slot*, which the store publishes. The next era's
+//! log continues from its *base* slot.
 //!
-//! The replica requests both steps as checkpoints. A request at the stop slot asks for a snapshot of the
+//! The replica requests two steps, both as checkpoints. A request at the stop slot asks for a snapshot of the
 //! stopped state. A request at the base of the next era first moves the state to that era.
 
 use super::HostedMachine;
@@ -20,9 +21,12 @@ use std::sync::Arc;
 
 /// The eras of a group other than group 1.
 pub(super) struct Eras {
+    /// Shares the progress of a switch with the replica agent.
     handover: Handover,
+    /// The last value that was written to `handover`.
     published: EraState,
     me: NodeId,
+    /// For each peer, the count of messages to it that were lost.
     losses: Losses,
     /// The group's definition in each era that the state has not reached yet. At most two.
     later: Vec<Arc<Group>>,
@@ -77,8 +81,9 @@ impl<M: HostedMachine> Hosted<M> {
         stop_slot.is_some() || (0 < number && base == self.applier().applied())
     }
 
-    /// During a switch, a front end may wait for confirmations that only the other protocol needs. In an era
-    /// without confirmations, this returns a voter set of this node alone.
+    /// The voters whose confirmations a reply needs, if that is this node alone. That is so in an era without
+    /// confirmations, if the group has switched or is switching. The front end might otherwise wait for
+    /// confirmations that only the other protocol sends.
     #[inline]
     pub(super) fn sole_voter(&self) -> Option<VoterSet> {
         let eras = self.eras.as_ref().filter(|eras| !eras.is_verified)?;
@@ -116,7 +121,8 @@ impl<M: HostedMachine> Hosted<M> {
             return false;
         }
         let (base, term) = next.era_start(stop_slot);
-        // An older release could not restore a backup with this entry.
+        // Record the switch in the backup, unless the feature level is so low that an older release might
+        // have to restore it.
         if let Some(budget) =
             shared.backup_budget.as_ref().filter(|_| level::ATOMICITY <= self.applier().level())
             && let Some(eras) = &self.eras

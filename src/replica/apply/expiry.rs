@@ -2,10 +2,10 @@
 //!
 //! Keys expire by log time, which does not advance between entries. A read must not use this node's clock
 //! instead, because the key would reappear under a leader whose clock is behind. So a read that finds a
-//! deadline between log time and the local clock waits while the replica submits a padding marker. The read
-//! runs once log time passes its deadlines, or else after that marker. In the latter case the leader
-//! timestamped the marker after the read arrived, which shows that the group's clock had not reached the
-//! deadlines.
+//! deadline between log time and the local clock waits while the replica submits a *marker*: an entry without
+//! effect, which only advances log time. The read runs once log time passes its deadlines, or else after that
+//! marker. In the latter case the leader timestamped the marker after the read arrived, which shows that the
+//! group's clock had not reached the deadlines.
 
 use super::HostedMachine;
 use super::hosted::Hosted;

@@ -1,4 +1,5 @@
-//! Keeps the agent's groups equal to those that the node's [`Directory`] places on its shard.
+//! Starts and frees the agent's groups, so that they match those that the node's [`Directory`] places on its
+//! shard.
 
 use super::era::Eras;
 use super::hosted::{Hosted, RECLAIMED_PER_TURN};
@@ -24,12 +25,15 @@ const GROUPS_PER_TURN: usize = 16;
 
 /// The agent's view of the directory.
 pub(super) struct Follower {
+    /// The version of the directory that `groups` is from.
     seen: u64,
     pub groups: Arc<Groups>,
     /// New groups that have not started yet. One that receives input starts immediately.
     unstarted: Vec<GroupId>,
+    /// For each other node, the count of messages to it that were lost.
     losses: Losses,
-    /// The sum of `losses` when the groups were last woken to resend, or `None` if no group sends digests.
+    /// The sum of `losses` when the groups were last woken to resend the digests of their replies, or `None`
+    /// if no group sends such digests.
     losses_seen: Option<u64>,
 }
 
@@ -54,8 +58,9 @@ impl Follower {
 }
 
 impl<M: HostedMachine> ApplyAgent<M> {
-    /// The agent for all groups that `directory` places on `shard`, now or later. A group without a recovered store in `stores` starts
-    /// empty. `own` is the origin whose clients wait for replies at this node.
+    /// The agent for all groups that `directory` places on `shard`, now or later. A group without a recovered
+    /// store in `stores` starts empty. `own` is the origin (node, front end and incarnation) with which this
+    /// shard's batches are labelled.
     pub fn new(
         directory: Directory,
         shard: u8,
@@ -152,6 +157,8 @@ impl<M: HostedMachine> ApplyAgent<M> {
         true
     }
 
+    /// Adapts to a new catalog: moves the groups that have gone to `dropped`, tells the others of protocol
+    /// switches, and lists the new ones in `unstarted`.
     fn reconcile(&mut self) {
         let (follower, shard) = (&mut self.follower, self.shared.shard);
         let used = self.shared.directory.storage().unshipped_bytes.clone();
@@ -183,6 +190,8 @@ impl<M: HostedMachine> ApplyAgent<M> {
         self.wake(GROUP_ONE);
     }
 
+    /// Frees dropped groups in steps: fails their waiting batches, then frees their state and their indexes.
+    /// Returns the amount of work done.
     fn free_dropped(&mut self) -> usize {
         for count in 0..GROUPS_PER_TURN {
             if 0 < count || !self.dropped.is_empty() {

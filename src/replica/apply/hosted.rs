@@ -1,4 +1,4 @@
-//! [`Hosted`]: the state of one group in the agent. It has no rings or histograms, because a shard may have thousands of idle groups.
+//! [`Hosted`]: the state of one group in the apply agent. It has no rings or histograms, because a shard may have thousands of idle groups. A *turn* is one visit of the agent to the group.
 
 use super::HostedMachine;
 use super::commit::Committed;
@@ -34,15 +34,19 @@ pub(super) struct Hosted<M: HostedMachine> {
     /// Nonzero while the state is known to be wrong. Entries are still applied, but no reply or event is
     /// sent.
     pub fence: SharedCounter,
-    /// See `Group::applied_quota`.
+    /// One more than the version of the memory quota in the applied state; 0 while it has none.
     pub applied_quota: SharedCounter,
+    /// The group's memory and disk usage, and its progress in a compaction, as published to the node.
     pub usage: Usage,
     pub is_eventual: bool,
     /// What still blocks a compaction, with that compaction's number.
     pub remains: Option<Box<(u64, quorate_store::CompactionBlockers)>>,
+    /// The group's entry in the agent's schedule.
     pub place: Place,
+    /// The inputs from the replica that the group has yet to process.
     pub backlog: Backlog,
-    /// A committed entry that does not follow the last applied one. A restored snapshot will fill the gap.
+    /// The next committed entry, while it cannot be applied: it waits for values from disk, for a search, or
+    /// for a snapshot to fill a gap before it.
     pub held: Option<Committed>,
     /// Set while the machine runs work deferred by its last entry. Holds the log time before that entry.
     pub working: Option<Stamp>,
@@ -50,13 +54,16 @@ pub(super) struct Hosted<M: HostedMachine> {
     /// so a read never sees an older state than an earlier read on its connection. Only searches and reads of
     /// cold values can be overtaken.
     pub waiting: VecDeque<Read>,
+    /// The entries that reads have requested to advance log time (`expiry`).
     pub markers: Markers,
     pub snapshots: Snapshots,
     pub restoring: Option<Box<Restoring<M>>>,
+    /// The captures of the state that are in progress for a backup or a resize.
     pub exporting: Vec<crate::groups::captures::Waiting>,
     pub digests: Digests,
     pub comparing: Comparing,
     pub replies: GroupReplies,
+    /// The state of protocol switches. `None` for group 1.
     pub eras: Option<Box<super::era::Eras>>,
     pub idle: Idle,
     pub searching: super::search::Searching,
@@ -68,6 +75,7 @@ pub(super) struct Hosted<M: HostedMachine> {
     pub is_blocked: bool,
     /// Whether the group was dropped and its machine has started freeing its state.
     pub is_disposed: bool,
+    /// When the group last processed an entry or a read, or its state changed otherwise.
     pub last_change: Instant,
     /// Like `last_change`, but reads do not count.
     pub last_entry: Instant,
@@ -77,7 +85,7 @@ pub(super) struct Hosted<M: HostedMachine> {
 }
 
 impl<M: HostedMachine> Hosted<M> {
-    /// `group` is in the era of the store.
+    /// `group` must be the group's definition for the protocol that the store's state is in.
     pub fn new(store: Store<M>, group: &Group, replies: GroupReplies) -> Self {
         Hosted {
             id: group.id,

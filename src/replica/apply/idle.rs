@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// An unrequested digest begins after nothing was applied for this long.
 pub(super) const IDLE_BEFORE_DIGEST: Duration = Duration::from_secs(1);
-/// Buffers are freed after this long, or once no origin can be waiting for a reply.
+/// Buffers are freed after this long, but not before every sender has stopped waiting for a reply.
 const IDLE_BEFORE_TIDYING: Duration = Duration::from_secs(10);
 /// The time between the idle jobs of two groups. After a start, all groups become idle at the same moment.
 const JOB_SPACING: Duration = Duration::from_millis(2);
@@ -79,6 +79,7 @@ impl<M: HostedMachine> Hosted<M> {
             .then(|| self.last_entry.after(IDLE_BEFORE_DIGEST))
     }
 
+    /// When to free the buffers. A node's only group keeps them.
     fn tidy_at(&self, shared: &Shared) -> Option<Instant> {
         let after = IDLE_BEFORE_TIDYING.max(shared.replies_kept_for);
         (!self.idle.is_tidy && shared.sole.is_none()).then(|| self.last_change.after(after))

@@ -1,4 +1,8 @@
-//! Hands the long work on a group's search indexes to the `workers`, one job at a time.
+//! Hands the long work on a group's search indexes to the `workers`, one job at a time. A job extends the
+//! HNSW graphs, or saves, loads or removes index files.
+//!
+//! After a start, the saved indexes may be newer than the state. So indexing is *held* until the replay of
+//! the log has reached them.
 
 use super::hosted::Hosted;
 use super::shared::Shared;
@@ -9,9 +13,12 @@ use quorate_core::base::{GroupId, Instant, Slot, SortedSet};
 use quorate_store::{IndexHold, IndexId, SavedIndex};
 use std::time::Duration;
 
-/// How often a group polls its job. Each graph update begins with a snapshot, so small updates wait longer.
+/// How often a group checks whether its job has ended.
 const POLL_PAUSE: Duration = Duration::from_millis(4);
+/// The same after a small graph update. Each update has the fixed cost of taking a snapshot of its input, so
+/// small ones should be rare.
 const SMALL_WORK_PAUSE: Duration = Duration::from_millis(40);
+/// A graph update uses one worker for each this many steps.
 const STEPS_PER_WORKER: usize = 32;
 /// Indexes are saved when the group has applied nothing for this long.
 const IDLE_BEFORE_SAVING: Duration = Duration::from_secs(1);
@@ -22,6 +29,7 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Used in place of a compaction number when the group is dropped.
 const DROPPED: u64 = u64::MAX;
 
+/// The result of a job.
 enum Done {
     Graph,
     Loaded(Vec<Result<SavedIndex, String>>),
@@ -33,25 +41,31 @@ enum Done {
 /// A group's index jobs. Created when the group first has an index.
 #[derive(Default)]
 pub(super) struct Indexing {
+    /// The results of the current job, one for each worker.
     running: Vec<Receiver<Done>>,
-    /// The indexes are held until the state has reached this slot.
+    /// Indexing is held until the state has reached this slot, that of the newest saved index.
     held_until: Option<Slot>,
     /// The slot of the snapshot that the group started from.
     first_slot: Slot,
     has_files: bool,
-    /// The keyspace's index generation when unused files were last removed.
+    /// The keyspace's `index_generation`, which changes with its set of indexes, when unused files were last
+    /// removed.
     generation: u64,
-    /// The last compaction that requested removal of all files, and the last one for which that completed.
+    /// The number of the last compaction that requested the removal of all files.
     erase: u64,
+    /// The number of the last one for which that completed.
     erased: u64,
     /// Why the last removal failed.
     failure: Option<String>,
-    /// Whether a checkpoint has begun since the last check that found nothing to save.
+    /// Whether a snapshot has begun since the last check that found nothing to save.
     pub has_new_snapshot: bool,
     /// Whether anything has changed since the last idle check that found nothing to save.
     may_be_unsaved: bool,
+    /// When to check next whether the job has ended.
     poll_at: Instant,
+    /// When to look next for an index to save.
     check_at: Instant,
+    /// After a failure, the files are left alone until this time.
     files_at: Instant,
     /// When to check for an index to save even if nothing happens.
     idle_at: Option<Instant>,
@@ -180,12 +194,13 @@ impl<M: HostedMachine> Hosted<M> {
         }
     }
 
-    /// `None` until the replay has begun, which may need a quorum.
+    /// When to stop waiting for the replay. `None` until the replay has begun, which may need a quorum.
     fn replay_deadline(&self, indexing: &Indexing) -> Option<Instant> {
         (indexing.first_slot < self.applier().applied()).then(|| self.last_entry.after(REPLAY_TIMEOUT))
     }
 
-    /// Returns whether the state has just caught up with its saved indexes.
+    /// Ends the hold once the state has caught up with its saved indexes, or the replay is overdue. Returns
+    /// whether it did.
     fn release_indexes(&mut self, indexing: &mut Indexing, now: Instant) -> bool {
         let (applied, is_late) =
             (self.applier().applied(), self.replay_deadline(indexing).is_some_and(|end| end <= now));
@@ -196,6 +211,8 @@ impl<M: HostedMachine> Hosted<M> {
         has_caught_up
     }
 
+    /// Starts the most urgent job, if any: erasing the files for a compaction, removing unused files, saving
+    /// an index, or extending the graphs.
     fn begin_index_job(&mut self, indexing: &mut Indexing, now: Instant, files: IndexFiles) {
         let (id, slot, idle_at) =
             (self.id, self.applier().applied(), self.last_entry.after(IDLE_BEFORE_SAVING));

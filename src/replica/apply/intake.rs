@@ -1,4 +1,8 @@
-//! Moves the replica's input to the [`Backlog`] of its group, so that a group that has to wait does not block the ring for the others.
+//! Moves the replica's input to the [`Backlog`] of its group, so that a group that has to wait does not block
+//! the ring for the others.
+//!
+//! Besides entries and reads, the input has *unordered* requests of native clients: fast reads
+//! (`Decided::Ask`), which bypass the log, and retries (`Decided::Again`).
 
 use super::expiry::Read;
 use super::hosted::Hosted;
@@ -22,8 +26,9 @@ const BACKLOG_MAX: usize = 128 << 10;
 #[derive(Default)]
 pub(super) struct Backlog {
     values: VecDeque<Decided>,
-    /// How many of `values` are reads, and how many are fast reads or retries.
+    /// How many of `values` are reads.
     reads: usize,
+    /// How many are fast reads or retries.
     unordered: usize,
 }
 
@@ -99,7 +104,8 @@ pub(super) fn refusal(value: &Decided, own: Origin) -> Option<Answer> {
 }
 
 impl<M: HostedMachine> Hosted<M> {
-    /// The group's next input.
+    /// The group's next input: a fast read that had to wait, or else the front of its backlog. A node's only
+    /// group then reads the ring directly.
     pub(super) fn next_decided(&mut self, shared: &mut Shared) -> Option<Decided> {
         if let Some(value) = self.searching.fast_read.take().or_else(|| self.backlog.pop(shared)) {
             return Some(value);
@@ -133,8 +139,8 @@ impl<M: HostedMachine> ApplyAgent<M> {
         if let Some(value) = self.shared.held.take() {
             return Some(value);
         }
-        // The only group reads the ring itself, except while it takes no entries. A full ring would then stop the replica, which carries
-        // heartbeats and the repair's messages.
+        // A node's only group reads the ring itself, except while it takes no entries. A full ring would then
+        // stop the replica, which carries heartbeats and the repair's messages.
         let is_working = |group: &Hosted<M>| group.working.is_some() || group.searching.blocks_entries;
         let must_sort = match self.shared.sole {
             Some(id) => 0 < self.shared.paused || self.groups.get(&id).is_some_and(|group| is_working(group)),

@@ -29,13 +29,16 @@ pub trait HostedMachine: Digestible + AsRef<Keyspace> + AsMut<Keyspace> {
     /// Whether a read in `batch` could return something that expires between the log's time and `clock`.
     fn meets_deadline(&self, batch: &[u8], clock: Stamp) -> bool;
 
-    /// Makes the next digest read one of `shares` of the state again. Returns false if there is nothing to read.
+    /// Divides the state into `shares` parts, and makes the next digest hash part `share` again instead of
+    /// using cached hashes. Returns false if there is nothing to hash.
     fn rehash(&mut self, share: usize, shares: usize) -> bool;
 
     /// Updates the machine's own counters. Called after every turn that applied entries, so it must be cheap.
     fn publish(&self, status: &StoreStatus);
 
-    /// Updates the numbers by which the node enforces its memory limit. `alarms` is `None` at feature levels without alarms.
+    /// Updates the numbers by which the node enforces its memory limit. `alarms` is the session table, in
+    /// which the members record that they are short of memory or disk. It is `None` at feature levels without
+    /// that record.
     fn publish_usage(&self, usage: &Usage, alarms: Option<&Sessions>, node: NodeId);
 
     /// Reports the machine's own metrics.

@@ -1,19 +1,24 @@
-//! The [`ApplyAgent`]: drives the appliers and state machines of a shard's groups from the rings of a node.
+//! The [`ApplyAgent`]: applies the committed entries of a shard's groups to their state machines, and answers
+//! reads.
 //!
-//! A turn visits only groups that have work, in rotation. Each applies a bounded number of entries, answers the reads that are ready, and
-//! does one step of each background job.
+//! A *turn* is one call of the agent by its thread's loop. It visits only groups that have work, in rotation.
+//! Each applies a bounded number of entries, answers the reads that are ready, and does one step of each
+//! background job.
 //!
-//! - The agent: `intake` sorts input by group, `schedule` decides which group runs, `follow` starts and frees groups, and `catalog`
-//!   publishes group 1's catalog.
-//! - One group (`hosted`): `commit` has entries and reads, `snapshot` and `restore` have snapshots, `digest` has state digests, and `idle`
-//!   has what a group does when its input stops. `replies` sends replies to other nodes and to native clients. `compare` finds the slots
-//!   at which replicas are compared and repaired. `work` runs the long computation that an entry has left. `events` passes
-//!   messages and changes of keys to the front ends.
+//! - The agent: `intake` sorts input by group, `schedule` decides which group runs, `follow` starts and frees
+//!   groups, and `catalog` publishes group 1's catalog.
+//! - One group (`hosted`): `commit` has entries and reads, `snapshot` and `restore` have snapshots, `digest`
+//!   has state digests, and `idle` has what a group does when its input stops. `replies` sends replies to
+//!   other nodes and to native clients. `compare` finds the slots at which replicas are compared and
+//!   repaired. `work` runs the long computation that an entry has left. `events` passes messages and changes
+//!   of keys to the front ends.
 //! - `expiry` makes a read wait for the log's time if it would return an expired key.
-//! - `prefetch` makes a batch wait for its cold values, and `cache` reads them and evicts others. `stall` reports a wait that lasts.
+//! - `prefetch` makes a batch wait for its *cold* values, which are on disk only, and `cache` reads them and
+//!   evicts others. `stall` reports a wait that lasts.
 //! - `era` takes a group's state from one protocol to the next.
-//! - `search` gives searches and indexes their steps, and `indexes` gives their long work to the `workers`.
-//! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at once.
+//! - `search` runs searches and index updates in steps, and `indexes` gives their long work to the `workers`.
+//! - `pace` spreads snapshots and digests over time, and `permits` limits how many snapshots are written at
+//!   once.
 //! - `status` has the published numbers and metrics, and `merging` those of eventual groups.
 //! - `machine` has what differs between a server and the embedded engine.
 
@@ -96,9 +101,11 @@ pub struct ApplyAgent<M: HostedMachine> {
     dropped: VecDeque<Box<Hosted<M>>>,
     shared: Shared,
     schedule: Schedule,
+    /// Tracks which groups the node's directory places on this shard.
     follower: Follower,
     /// The last turn with input applied at least `LONG_TURN_BYTES`, so the next probably does too.
     are_turns_long: bool,
+    /// Whether the agent has already let the other agents run once before the next long turn.
     has_yielded: bool,
     /// Whether the out-of-memory warning has been issued.
     was_full: bool,
@@ -156,7 +163,8 @@ impl<M: HostedMachine> ApplyAgent<M> {
             None => self.visit_groups(clock),
         };
         done += self.evict() + self.shared.send_feedback();
-        // The only group has left input that it does not take itself, so the next turn must sort it.
+        // With a single group, that group reads the ring directly. It has left an input that is not for it,
+        // so ask for another turn to sort that input.
         let has_unsorted_input = self.shared.held.is_some() && self.shared.sole.is_some();
         done + usize::from(has_unsorted_input && !self.shared.is_blocked)
     }
@@ -177,7 +185,8 @@ where
         Ok(())
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
-        // Messages and log writes leave first, so that the peers and the disk work while this thread applies entries.
+        // Before a long turn, let messages and log writes go out first, so that the peers and the disk work
+        // while this thread applies entries.
         if self.are_turns_long && !self.shared.ports.decided.is_empty() {
             if !self.has_yielded {
                 self.has_yielded = true;

@@ -25,7 +25,7 @@ pub(super) struct Pace {
     total: u64,
     /// The work is due after this time.
     within: Duration,
-    /// It is also due when the log has advanced from this position by `within_log`.
+    /// It is also due once the log has advanced from this position by `within_log`.
     from: u64,
     within_log: u64,
 }
@@ -43,7 +43,8 @@ impl Pace {
         let total = if HASHED_AT_ONCE < nodes { nodes as u64 } else { 0 };
         Pace { begun, total, within, from: u64::MAX, within_log: 1 }
     }
-    /// The pace of a snapshot of `bytes` logical bytes. Its log position is counted in thousandths.
+    /// The pace of a snapshot of `bytes` logical bytes. Its log position is not a slot, but a progress from 0
+    /// to 1,000 (`Triggers::target`).
     pub fn of_snapshot(begun: Instant, bytes: u64, within: Duration) -> Pace {
         let total = if SAVED_AT_ONCE < bytes { bytes } else { 0 };
         Pace { begun, total, within, from: 0, within_log: 1000 }

@@ -15,7 +15,7 @@ pub(super) enum Pool {
     Checkpoint,
 }
 
-/// A group's claim to a permit.
+/// A group's request for a permit.
 pub(super) struct Claim {
     pool: Pool,
     /// Whether the group holds a permit or is queued for one.

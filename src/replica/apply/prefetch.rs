@@ -1,5 +1,7 @@
-//! Delays a group's batches until their cold values are loaded, and delays its entries while the disk is
-//! behind.
+//! Delays a group's batches until their *cold* values, which are on disk only, are loaded. It also delays
+//! entries while the cache is *congested*, because eviction to disk cannot keep up.
+//!
+//! The *held* entry is the next one to apply. A *fast read* is a native client's read that bypasses the log.
 
 use super::HostedMachine;
 use super::commit::Committed;
@@ -17,10 +19,11 @@ use quorate_store::values::{Readiness, Reads, Unreadable};
 
 /// While one batch waits, values are also prefetched for this many batches behind it.
 const AHEAD_MAX: usize = 64;
-/// A checkpoint is due when the long values have shrunk by this much and by a quarter, because only a
-/// checkpoint frees their space.
+/// A snapshot is due when the long values have shrunk by this much and by a quarter, because only a snapshot
+/// frees their space.
 const SHRUNK_BYTES_MIN: u64 = 16 << 20;
 
+/// Identifies a batch that may need values.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Batch {
     Entry(Slot),
@@ -34,10 +37,10 @@ enum Batch {
 pub(super) struct Prefetches {
     /// The value reads of batches that have not run yet.
     reads: SortedMap<Batch, Reads>,
-    /// The slot of the last restored snapshot. A local checkpoint at that slot may still need the values of
-    /// the replaced state.
+    /// The slot of the last restored snapshot. A local snapshot at that slot may still need the values of the
+    /// replaced state.
     pub restored: Slot,
-    /// The peak bytes of long values since the last checkpoint.
+    /// The peak bytes of long values since the last snapshot.
     pub long_bytes_max: u64,
     /// A read whose search needs a value that cannot be read.
     pub failed_search: Option<u64>,
@@ -72,6 +75,8 @@ impl Prefetches {
 }
 
 impl<M: HostedMachine> Hosted<M> {
+    /// Requests the cold values that a batch needs. `runs_reads` means that this replica runs the batch's
+    /// reads too, and not only its writes.
     #[inline(never)]
     fn prefetch(&mut self, shared: &mut Shared, batch: Batch, body: &[u8], runs_reads: bool) -> Readiness {
         let keyspace = self.store.keyspace_mut();
@@ -92,6 +97,8 @@ impl<M: HostedMachine> Hosted<M> {
         !may_need_disk || self.await_entry(shared, held, is_congested)
     }
 
+    /// Requests the values of the held entry, and returns whether it can be applied now. While it waits, the
+    /// reads behind it are moved ahead, and later entries are prefetched.
     fn await_entry(&mut self, shared: &mut Shared, held: &Committed, is_congested: bool) -> bool {
         let entry = &held.entry;
         if entry.slot <= self.applier().applied() {
@@ -102,7 +109,8 @@ impl<M: HostedMachine> Hosted<M> {
         }
         let runs_reads = self.has_replies(shared, entry.origin, held.is_answered);
         let batch = Batch::Entry(entry.slot);
-        // Planning again in every turn would take longer than the eviction that the entry waits for.
+        // Finding the entry's values again in every turn would take longer than the eviction that the entry
+        // waits for.
         let is_planned = is_congested && self.prefetches.reads.contains_key(&batch);
         if !is_planned && Marker::of(entry.origin, entry.sequence) == Some(Marker::Purge) {
             self.store.keyspace_mut().prefetch_purge(self.prefetches.reads.entry(batch).or_default());
@@ -181,7 +189,7 @@ impl<M: HostedMachine> Hosted<M> {
         self.store.keyspace().await_repair(value, self.prefetches.reads.entry(batch).or_default());
     }
 
-    /// For work with no prefetch plan: whether the values requested by `await_repair` have arrived.
+    /// For work whose values are not prefetched: whether the values requested by `await_repair` have arrived.
     fn is_repaired(&mut self, shared: &mut Shared, batch: Batch) -> bool {
         let is_ready =
             self.prefetches.reads.get_mut(&batch).is_none_or(|it| it.readiness() == Readiness::Ready);
@@ -257,8 +265,9 @@ impl<M: HostedMachine> Hosted<M> {
         None
     }
 
-    /// Releases the value references that the state has dropped. Returns 1 if this makes a checkpoint due,
-    /// which requires `is_tidy`.
+    /// Releases the value references that the state has dropped. Returns 1 if the long values have shrunk
+    /// enough to request a snapshot. That is checked only with `is_tidy`, which means that no deleted data is
+    /// still being freed.
     #[inline]
     pub(super) fn retire_values(&mut self, is_tidy: bool) -> usize {
         let slot = self.applier().applied().max(self.prefetches.restored.next());

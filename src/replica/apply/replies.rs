@@ -1,9 +1,15 @@
-//! [`ReplySender`] sends this replica's replies to the origins of batches, which compare them with those of other replicas.
+//! [`ReplySender`] sends this replica's replies to the *origins* of batches, the nodes and native clients
+//! that submitted them. An origin compares the replies of several replicas.
 //!
-//! A node gets only digests, because it produces the replies itself. A native client gets the replies, long ones from only f + 1 replicas.
-//! Delivery is unreliable: the latest digests are resent to a node after a loss on its link, and a client's replies when it retries.
+//! A node gets only digests, because it produces the replies itself. A native client gets the replies, long
+//! ones from only f + 1 replicas. Delivery is unreliable: the latest digests are resent to a node after a
+//! loss on its link, and a client's replies when it retries.
 //!
-//! In a group other than group 1, the clients are the nodes that are not members. If such a group tolerates only crashes, one reply is enough.
+//! In a group other than group 1, the nodes that are not members count as clients too. If such a group
+//! tolerates only crashes, one reply is enough.
+//!
+//! An origin numbers its batches within a *lane* (request stream) and a *boot* (incarnation). A *fast read*
+//! is a native client's read that bypasses the log.
 
 use crate::groups::Group;
 use bytes::Bytes;
@@ -50,6 +56,7 @@ struct Peer {
     /// Its entry in [`Losses`]. `lost_seen` is the last observed value.
     lost: SharedCounter,
     lost_seen: u64,
+    /// The latest digests, which are resent after a loss.
     retained: VecDeque<Reply>,
     /// How many of `retained` have been sent.
     sent: usize,
@@ -61,6 +68,7 @@ struct Client {
     /// The latest replies of each request stream, and their total bytes. Invariant: they are of one
     /// incarnation, in ascending order.
     last: SortedMap<u8, (VecDeque<Reply>, usize)>,
+    /// The replies that wait for space in the ring.
     pending: VecDeque<Reply>,
     /// The cost of its fast reads since `period_start`.
     fast_read_bytes: usize,
@@ -84,7 +92,8 @@ impl Client {
         retained.push_back(reply.clone());
     }
     fn enqueue(&mut self, reply: Reply) {
-        // A resent long reply must not displace the next one.
+        // One very long pending reply does not count against the limit, so that resending it does not cause
+        // the next reply to be dropped.
         let is_long = |it: &Reply| PENDING_BYTES_MAX < it.body.len();
         let exempt = || self.pending.iter().find(|it| is_long(it)).map_or(0, |it| it.body.len());
         let bytes = bytes(&self.pending);
@@ -195,7 +204,8 @@ impl GroupReplies {
         let replies = GroupReplies::new(group.id, leader, (me, group.class.members), losses);
         GroupReplies { is_byzantine, ..replies }
     }
-    /// Takes the settings of the next era. The replies stay, for the clients that retry across a switch of protocols.
+    /// Takes the settings for the group's next protocol. The replies stay, for the clients that retry across
+    /// the switch.
     pub fn continue_as(&mut self, next: GroupReplies) {
         let previous = std::mem::replace(self, next);
         self.peers = previous.peers;
@@ -254,9 +264,12 @@ impl GroupReplies {
         };
         Some(&mut self.peers[at])
     }
+    /// Whether that node or client waits for this replica's replies.
     pub fn is_owed(&self, node: NodeId) -> bool {
         is_client(node) || self.losses.as_ref().is_some_and(|losses| losses.contains_key(&node))
     }
+    /// Queues the replies to `batch` for its origin: in full or as a digest for a client, and as a digest for
+    /// a member.
     pub fn replied(&mut self, origin: Origin, sequence: u64, batch: &[u8], replies: Bytes) {
         let leader = NodeId(self.leader.get() as u8);
         let Origin { boot, lane, .. } = origin;
@@ -290,6 +303,7 @@ impl GroupReplies {
         }
         peer.retained.push_back(Reply { boot, lane, sequence, leader, epoch, digest, body: Body::EMPTY });
     }
+    /// Whether the client's budget allows another fast read.
     pub fn may_ask(&mut self, client: NodeId, now: Instant) -> bool {
         let Some(client) = self.client(client) else { return false };
         if FAST_READ_PERIOD <= now.since(client.period_start) {

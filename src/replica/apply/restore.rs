@@ -55,6 +55,9 @@ impl<M: HostedMachine> Hosted<M> {
         }
     }
 
+    /// Replaces the state with the restored one, and resets all that depended on the old state. If the
+    /// snapshot includes batches of this node that were never answered here, tells the front end that their
+    /// replies are lost.
     fn finish_restore(&mut self, shared: &mut Shared) {
         let Some(restoring) = self.restoring.take() else { return };
         let (settled, is_repair) = (self.applier().sessions().last(shared.own), restoring.is_repair());

@@ -1,4 +1,5 @@
-//! Decides which groups run in a turn: those with work take turns, and the others wait for input or for a timer.
+//! Decides which groups run in a *turn*, one call of the apply agent. Those with work run in rotation, and
+//! the others wait for input or for a timer.
 
 use super::shared::DECIDED_PER_TURN;
 use super::{ApplyAgent, HostedMachine};
@@ -10,7 +11,8 @@ const GROUPS_PER_TURN: usize = 64;
 /// A group may process at least this many entries and reads per visit. Each visit publishes the group's numbers.
 const QUANTUM_MIN: usize = 8;
 
-/// A turn allows only a few background steps. In a single queue, a write would wait for the digests of thousands of groups.
+/// A group that has only background work, such as a digest, has a queue of its own. A turn allows only a few
+/// background steps, so in a single queue a write would wait for the digests of thousands of groups.
 #[derive(Clone, Copy)]
 enum Queue {
     Input,
@@ -27,6 +29,7 @@ pub(super) struct Schedule {
 /// Where a group is in the [`Schedule`].
 #[derive(Default)]
 pub(super) struct Place {
+    /// Whether it is in each queue.
     is_ready: [bool; 2],
     timer: Option<Instant>,
 }

@@ -20,11 +20,13 @@ const GRAPH_PAUSE: Duration = Duration::from_millis(4);
 
 #[derive(Default)]
 pub(super) struct Searching {
-    /// Whether the held entry or `fast_read` is waiting for its searches or for the disk.
+    /// Whether the next entry or `fast_read` is waiting for its searches or for the disk.
     pub blocks_entries: bool,
-    /// A [`Decided::Ask`] that has been dequeued.
+    /// A native client's read that bypasses the log ([`Decided::Ask`]), if it has been dequeued but must
+    /// wait.
     pub fast_read: Option<Decided>,
-    /// Which of the searches behind the oldest was stepped last.
+    /// Rotates over the searches that wait behind the oldest one: the index of the one that had the last
+    /// step.
     pub turn: usize,
     /// What the last search step is waiting for.
     pub wait: Option<Readiness>,
@@ -99,13 +101,14 @@ impl<M: HostedMachine> Hosted<M> {
     /// Whether another node or a native client still waits for this replica's replies to a batch.
     #[inline]
     pub(super) fn owes_replies(&self, origin: Origin, is_answered: bool) -> bool {
-        // A member's low watermark advances with its own log even while it waits for other replicas' digests,
-        // so trust only a client's.
+        // `is_answered` comes from the origin's lowest pending sequence number. A member advances that with
+        // its own log, even while it still waits for other replicas' digests. So trust it only for a client.
         let has_its_replies = is_answered && is_client(origin.node);
         !has_its_replies && self.replies.is_owed(origin.node)
     }
 
-    /// `is_busy` says whether the group has done other work in this turn.
+    /// Does one step of indexing. Returns 1 if there was work. `is_busy` says whether the group has done
+    /// other work in this turn.
     #[inline]
     pub(super) fn step_indexes(&mut self, shared: &mut Shared, is_busy: bool) -> usize {
         let may_grow_graph =

@@ -1,4 +1,4 @@
-//! [`Shared`]: the rings, the budget of a turn and the totals that all groups of an agent have in common.
+//! [`Shared`]: the rings, the budget and the totals that all groups of an apply agent have in common. The budget limits a *turn*, one call of the agent by its thread's loop. `keeps` is the ring to the snapshot manager.
 
 use super::Ports;
 use super::cache::Cache;
@@ -38,6 +38,7 @@ const UNSENT_REPORTS_MAX: usize = 16 << 10;
 /// The work of the current turn, over all groups.
 #[derive(Default)]
 pub(super) struct Spent {
+    /// The entries and reads that were processed.
     pub decided: usize,
     pub body_bytes: usize,
     pub reply_bytes: usize,
@@ -45,11 +46,13 @@ pub(super) struct Spent {
 }
 
 pub(super) struct Shared {
-    /// The origin whose clients wait for replies at this node.
+    /// The origin (node, front end and incarnation) of the batches whose replies go to this node's clients.
     pub own: Origin,
     pub ports: Ports,
     pub directory: Directory,
     pub shard: u8,
+    /// A ring carries the values of many groups, with a selector before each change of group. This,
+    /// `keeps_at` and `loads_at` track the current group of their rings.
     answers_at: Selection,
     keeps_at: Selection,
     /// The groups that found `keeps` full, in order of arrival. Each holds a snapshot permit.
@@ -85,6 +88,7 @@ pub(super) struct Shared {
     pub index_files: Option<IndexFiles>,
     pub catalogs: CatalogOffers,
     pub forwarder: Forwarder,
+    /// Records which entry is running, to detect one that crashes the node again and again.
     pub tracker: Option<ShardTracker>,
     pub native_tally: NativeTally,
     /// Set while a continuous backup runs.
@@ -147,7 +151,7 @@ impl Shared {
         self.is_blocked = self.ports.answers.space() == 0;
         self.spent = Spent::default();
     }
-    /// Removes the commands that the operator has skipped.
+    /// Removes from an entry the commands that the operator has chosen to skip, because they crash the node.
     #[inline]
     pub fn review(&mut self, group: GroupId, entry: &mut Entry) {
         if let Some(warning) = self.tracker.as_ref().and_then(|tracker| tracker.review(group, entry)) {

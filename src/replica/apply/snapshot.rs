@@ -1,4 +1,7 @@
 //! Decides when to take a snapshot, and streams it to the snapshot manager while entries are applied.
+//!
+//! A snapshot is *paced*: its work is spread over time (`pace`). An *export* is a temporary snapshot for the
+//! repair of a replica.
 
 use super::HostedMachine;
 use super::hosted::Hosted;
@@ -55,6 +58,7 @@ enum Phase {
 
 /// The snapshot in progress, and the schedule of the next.
 pub(super) struct Snapshots {
+    /// The thresholds at which a snapshot is due.
     triggers: Triggers,
     phase: Phase,
     pace: Pace,
@@ -63,13 +67,15 @@ pub(super) struct Snapshots {
     is_requested: bool,
     /// Whether the snapshot manager has requested an export.
     is_export_requested: bool,
+    /// Whether the snapshot in progress is an export.
     is_export: bool,
     /// The entries and log bytes applied since the last snapshot began.
     entries_since: u64,
     bytes_since: u64,
+    /// Like `bytes_since`, but only the entries' bodies.
     command_bytes_since: u64,
-    /// The part of `bytes_since` that is this node's initial offset (`Triggers::ahead`) rather than real log
-    /// growth.
+    /// The part of `bytes_since` that is not real log growth, but an initial offset (`Triggers::ahead`) that
+    /// staggers the snapshots of different nodes.
     bytes_ahead: u64,
     /// Whether the group is idle and a snapshot would shorten its log.
     is_log_long: bool,
@@ -108,8 +114,9 @@ impl Snapshots {
     pub fn request_export(&mut self) {
         self.is_export_requested = true;
     }
-    /// Counts an applied entry. A transaction has two entries in each of its partitions, which share one
-    /// threshold, so only the bytes of its entries count.
+    /// Counts an applied entry. An entry of a transaction across partitions counts only by its bytes, because
+    /// such a transaction adds two entries to each partition and would reach the threshold of entries too
+    /// early.
     pub fn count_entry(&mut self, body_bytes: usize, is_transaction: bool) {
         self.entries_since += u64::from(!is_transaction);
         self.command_bytes_since += body_bytes as u64;
@@ -141,7 +148,8 @@ impl Snapshots {
         (self.entries_since, self.bytes_since, self.bytes_ahead, self.is_log_long) = (0, 0, 0, false);
         self.command_bytes_since = 0;
     }
-    /// Whether further entries must wait for the snapshot in progress.
+    /// Whether further entries must wait for the snapshot in progress, because the log has no more space for
+    /// them.
     pub fn blocks_entries(&self) -> bool {
         !self.is_idle() && self.triggers.beside <= self.bytes_since
     }
@@ -173,7 +181,7 @@ impl<M: HostedMachine> Hosted<M> {
         let before = self.snapshots.phase;
         let mut done = 0;
         match before {
-            // The state is known to be wrong.
+            // The replica is paused for a repair, so its state is known to be wrong and must not be saved.
             Phase::Idle if self.comparing.is_paused => {
                 shared.permits.release(self.id, &mut self.snapshots.claim)
             }
@@ -276,8 +284,8 @@ impl<M: HostedMachine> Hosted<M> {
         if self.is_snapshot_on_schedule(shared) {
             return 0;
         }
-        // Snapshot steps wait for the snapshot manager. Client writes do not, but they add at most the size
-        // of the state.
+        // The snapshot advances only as fast as the snapshot manager takes its chunks. Client writes also
+        // produce chunks and do not wait, but those amount to at most the size of the state.
         let may_step = self.applier().machine().snapshot_ready_bytes() < SAVED_BYTES_PER_TURN;
         let is_complete = may_step && self.applier_mut().snapshot_step(SAVED_BYTES_PER_TURN);
         let waits = !is_complete && self.keyspace().is_snapshot_waiting();

@@ -11,7 +11,7 @@ use quorate_core::base::Instant;
 use quorate_store::values::Readiness;
 
 impl<M: HostedMachine> Hosted<M> {
-    /// Must be called after the entries of a turn.
+    /// Updates the published stall. Must be called after the group's entries have been applied in each turn.
     #[inline]
     pub(super) fn review_stall(&mut self, shared: &Shared) {
         if self.held.is_some()

@@ -8,9 +8,12 @@ use quorate_core::machine::Admission;
 use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report};
 
+/// One group's counts, for its metrics.
 #[derive(Default)]
 pub struct Counts {
     entries: u64,
+    /// This and the next two count entries without effect: a batch that was already applied, one whose
+    /// predecessor is missing, and one from an earlier incarnation of its sender.
     duplicates: u64,
     gaps: u64,
     stale: u64,
@@ -54,7 +57,8 @@ impl<M: HostedMachine> Hosted<M> {
         shared.totals.memory = shared.totals.memory - self.counts.memory + memory;
         self.counts.memory = memory;
         let (applier, machine) = (self.applier(), self.applier().machine());
-        // An idle group needs one entry after its feature level has risen.
+        // After its feature level has risen, a group needs one more entry to begin storing its long values
+        // separately. Reporting a deadline as due makes the leader append one.
         let needs_entry = self.keyspace().awaits_separation(applier.level());
         let due = if needs_entry { Some(applier.timestamp()) } else { machine.next_deadline() };
         shared.level_max = shared.level_max.max(applier.level());
@@ -66,7 +70,9 @@ impl<M: HostedMachine> Hosted<M> {
             self.applied_quota.set(quota.version.saturating_add(1));
         }
         machine.publish(&self.status);
-        // An eventual core collects an entry's packets when it sees the slot, and the entry's work makes them.
+        // The core of an eventual group collects an entry's updates for the other replicas when it sees the
+        // entry's slot here. The entry's deferred work produces those updates, so publish the slot only once
+        // that has finished.
         let is_unfinished = self.working.is_some() && self.has_own_log();
         self.status.applied.set(applier.applied().0 - u64::from(is_unfinished));
     }

@@ -1,4 +1,4 @@
-//! The agent between its rings, with one group.
+//! Tests the apply agent with one group, through its rings.
 
 use super::group_tests::directory_with;
 use super::snapshot::Snapshots;
@@ -417,8 +417,8 @@ fn a_requested_snapshot_is_taken_early_unless_the_core_schedules_snapshots() {
     }
 }
 
-/// The core consumes nothing while one of its own rings is full, and its checkpoints may be close together
-/// (level 2, seed 5550044).
+/// The core consumes nothing while one of its own rings is full, and its checkpoints may be close together.
+/// The simulator found this (level 2, seed 5550044).
 #[test]
 fn digests_wait_while_the_ring_to_the_replica_is_full() {
     let mut bench = bench(NEVER, 2);

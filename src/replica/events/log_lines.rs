@@ -110,8 +110,10 @@ struct Writer {
 
 /// The token bucket of one kind of event.
 struct Rate {
+    /// How many more lines may be written now.
     allowed: u64,
     refilled: SystemTime,
+    /// The lines that were suppressed and are not reported yet.
     held_back: u64,
 }
 

@@ -1,4 +1,6 @@
-//! The settings and the status of the continuous backup, which `control::backup::continuous` runs.
+//! The settings and the status of the continuous backup, which `control::backup::continuous` runs. It ships
+//! each group's log to a *destination*, together with periodic *checkpoints*, which are full copies of a
+//! group's state.
 
 use quorate_catalog::Catalog;
 use serde::{Deserialize, Serialize};
@@ -79,8 +81,8 @@ pub struct Status {
     /// Whether the destination has lost objects of the group in `held_back_by`, and its new checkpoint is not
     /// complete yet.
     pub has_lost_objects: bool,
-    /// Whether this node does not know what the destination holds, because the marker is gone or the
-    /// comparison is overdue.
+    /// Whether this node does not know what the destination holds: the object that identifies the backup
+    /// there is gone, or the comparison with its contents is overdue.
     pub is_unverified: bool,
     /// Whether a requested comparison of this node's records with the destination is still pending.
     pub is_comparing: bool,

@@ -4,20 +4,21 @@ use super::Directory;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A copy passes through the log, which usually grows by up to this much and does not shrink again.
+/// A copy of a class, as in a resize, passes through the log, which usually grows by up to this much and does
+/// not shrink again.
 const LOG_BYTES_MAX: u64 = 256 << 20;
 
 /// The field `capacity` of `/statusz`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Capacity {
-    /// The free bytes beyond the reserve.
+    /// The free bytes of the disk, beyond the space that the node keeps in reserve.
     disk_available_bytes: Option<u64>,
     ram_available_bytes: u64,
     classes: BTreeMap<String, Share>,
 }
 
-/// A class's replicas on one node.
+/// The size of a class's replicas on one node.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Share {
@@ -57,8 +58,8 @@ impl Capacity {
 }
 
 impl Directory {
-    /// Whether a snapshot can replace log entries. A witness has no state, and a region's log numbers its
-    /// slots differently from the state.
+    /// Whether a snapshot can replace log entries. A witness has no state, and in a hierarchical group a
+    /// region's log numbers its slots differently from the state.
     pub fn may_take_snapshot(&self, group: &super::Group) -> bool {
         !group.class.protocol.capabilities().needs_regions()
             && !self.is_witness()

@@ -1,4 +1,7 @@
 //! Requests to export a group's state for a backup, or to copy it for a resize. The apply agent serves them.
+//!
+//! A *capture* is such a request. It is *armed* on a replica first, and begins when the replica executes its
+//! *marker*, a read of a random key.
 
 use bytes::Bytes;
 use quorate_core::base::{Digest, lock};
@@ -44,6 +47,7 @@ pub enum CaptureItem {
 #[derive(Clone, Default)]
 pub struct Captures(Arc<Mutex<Vec<Waiting>>>);
 
+/// A capture on the replica's side.
 pub(crate) struct Waiting {
     pub(crate) marker_hash: Digest,
     /// Whether the marker counts only as a log entry. Otherwise a faulty member that knows the marker could
@@ -52,6 +56,7 @@ pub(crate) struct Waiting {
     /// Whether this capture is cancelled when another backup wants the group.
     pub(crate) yields: bool,
     pub(crate) outlet: Outlet,
+    /// Dead once the `Capture` has been dropped.
     reader: Weak<()>,
 }
 

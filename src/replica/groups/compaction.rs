@@ -1,10 +1,10 @@
 //! The shared state of a node's compaction, which erases deleted and overwritten data from all its files.
 //!
-//! Each shard's replica agent advances it once per period by submitting marker entries to the groups' logs
-//! (`wire::compaction`):
+//! Each shard's replica agent advances it at a fixed interval, its *period*. It submits *markers* to the
+//! groups' logs, which are entries that only ask the store for a step (`wire::compaction`):
 //!
-//! 1. A group is purged until its store finds no remains of earlier deletions. That store has then also
-//!    caught up.
+//! 1. A group gets *purge* markers, each of which erases some remains of earlier deletions, until its store
+//!    finds none. That store has then also caught up.
 //! 2. The group takes snapshots until the oldest retained one is newer than the purge, and the log's
 //!    compaction point has passed the entries of that time.
 //! 3. The log erases its files. The snapshot manager collects every segment with garbage, and removes the
@@ -33,25 +33,30 @@ pub struct Steps {
     pub first_marker: SharedCounter,
     /// The store has applied one of the compaction's markers, or the replica is a witness.
     pub begun: SharedCounter,
-    /// 1 if the store had large collections when the compaction began.
+    /// 1 if the store had collections large enough to be split into pages when the compaction began.
     pub has_pages: SharedCounter,
-    /// A damaged page would block a purge and every later entry. So a group's only replica has its values
-    /// verified first, and is not purged if one is damaged.
+    /// Asks for the group's values to be verified before the purge. A damaged page would block a purge and
+    /// every later entry, so this is done if the group has no other replica to repair it from.
     pub wants_check: SharedCounter,
+    /// The values have been verified.
     pub checked: SharedCounter,
+    /// One of them is damaged, so the purge is skipped.
     pub damaged: SharedCounter,
     /// The number of purges that are worth sending at once.
     pub purges_wanted: SharedCounter,
     /// What the store waited for after the last purge.
     pub awaited: Arc<Mutex<Option<&'static str>>>,
+    /// Step 1 is done.
     pub purged: SharedCounter,
     /// The first slot whose snapshots contain no deleted data.
     pub clean_from: SharedCounter,
+    /// Step 2 is done.
     pub saved: SharedCounter,
     /// 1 while the store writes a snapshot.
     pub is_saving: SharedCounter,
 }
 
+/// One shard's progress. As in [`Steps`], a step is done if its counter equals the compaction's number.
 #[derive(Default)]
 pub struct Shard {
     pub log: Arc<Erasure>,
@@ -61,6 +66,7 @@ pub struct Shard {
     pub dropped: SharedCounter,
     /// All groups of the shard have taken their snapshots.
     pub saved: SharedCounter,
+    /// The segments with garbage have been collected.
     pub collected: SharedCounter,
     pub done: SharedCounter,
     /// The groups that the shard was waiting for in the last period.
@@ -77,6 +83,7 @@ pub struct QueuedWrites {
     /// The sequence numbers of the next write and of the oldest write without a result.
     pub next: SharedCounter,
     pub oldest: SharedCounter,
+    /// The number of the last compaction for which the file was rewritten.
     pub erased: SharedCounter,
 }
 
@@ -128,6 +135,7 @@ impl Compaction {
         self.renew();
         lock(&self.queue.requests).iter().for_each(|requests| _ = requests.try_send(()));
     }
+    /// Keeps the compaction running for another `PERIODS_MAX` periods.
     pub fn renew(&self) {
         self.periods_left.set(if self.number.get() == 0 || self.is_done() { 0 } else { PERIODS_MAX });
     }

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The state of one copy, as `POST /catalog/resize` reports it.
+/// The state of one copy, as `POST /catalog/resize` reports it. The first pass copies all keys, and each
+/// later one those that have changed meanwhile.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Copying {
     pub group: u32,

@@ -19,6 +19,7 @@ const RECENT_SECONDS: u64 = 3600;
 /// What a suspended replica needs.
 #[derive(Default)]
 pub struct Lack {
+    /// The log entries whose bodies are damaged.
     pub bodies: Vec<MissingBody>,
     /// A peer's snapshot can be used instead if it covers this slot and the slots of `bodies`. An eventual
     /// replica restarts empty at this slot.
@@ -40,13 +41,13 @@ pub struct Damage {
     /// What recovery has found, until it is reported.
     pub findings: Mutex<Vec<String>>,
     logs: Mutex<SortedMap<u8, Arc<Health>>>,
-    /// This counter and the next two survive the restart that ends a repair, which may happen before anyone
-    /// has read them.
+    /// The number of findings. This counter and the next two survive the restart that ends a repair, which
+    /// may happen before anyone has read them.
     pub found: SharedCounter,
     /// The Unix time of the last finding in seconds, or 0.
     found_at: SharedCounter,
     pub repaired: SharedCounter,
-    /// Excludes the bytes scrubbed in the logs.
+    /// The bytes that were verified in the background, except those of the logs.
     pub scrubbed_bytes: SharedCounter,
 }
 

@@ -1,7 +1,8 @@
 //! [`Directory`]: the newest catalog that a node has accepted, shared by all its threads.
 //!
-//! A catalog that would delete an eventual replica is *withheld* until that replica has handed over its
-//! writes. The catalog is not logged until then, so the replica also survives a restart.
+//! A replica of an eventually consistent group may hold the only copy of some writes. So a catalog that would
+//! delete such a replica is *withheld* until the replica has *handed over* those writes to the other members.
+//! The catalog is not logged until then, so the replica also survives a restart.
 
 use super::Group;
 use super::compaction::Compaction;
@@ -112,7 +113,7 @@ pub struct Directory(Arc<Shared>);
 
 struct Shared {
     config: Arc<Resolved>,
-    /// Those of `config`, until a reload replaces them.
+    /// The settings that are not left to their defaults: those of `config`, until a reload replaces them.
     explicit_settings: Mutex<ExplicitSettings>,
     sizes: Sizes,
     membership: SharedMembership,
@@ -133,6 +134,7 @@ struct Shared {
     detection: Detection,
     tracker: OnceLock<Arc<Tracker>>,
     copies: Mutex<SortedMap<GroupId, Copying>>,
+    /// The cached content of the file `token-key`. The outer `None` means that it has not been read.
     token_file: Mutex<Option<Option<VerifyingKey>>>,
     storage: Arc<Storage>,
     compaction: Compaction,
@@ -218,6 +220,7 @@ impl Directory {
     pub fn membership(&self) -> &SharedMembership {
         &self.0.membership
     }
+    /// What the node has learned about other nodes outside its log.
     pub fn unlogged(&self) -> &Unlogged {
         &self.0.unlogged
     }
@@ -296,7 +299,8 @@ impl Directory {
     /// The key that signs changes of the catalog.
     pub fn operator(&self) -> Option<VerifyingKey> {
         let (config, membership) = (&self.0.config, &self.0.membership.latest().membership);
-        // One faulty leader can write any membership into a crash-tolerant group 1.
+        // The key in the membership counts only if group 1 is Byzantine-tolerant, because one faulty leader
+        // can write any membership into a crash-tolerant group.
         let is_replicated = 0 < membership.epoch && config.group.protocol.capabilities().is_byzantine();
         let known = if is_replicated { membership.operator } else { config.cluster.operator? };
         Some(self.latest().catalog.operator_after(known))
@@ -308,8 +312,8 @@ impl Directory {
         let _changing = lock(&self.0.changing);
         let current = self.latest();
         if catalog.version <= current.catalog.version {
-            // An unsigned version never follows a signed one, so this node's version was forged. Report that
-            // to the operator.
+            // Version 0 aside, a correct node has no unsigned version that is as new as a signed one. So this
+            // node's version was forged. Report that to the operator.
             let is_forked =
                 catalog.signature.is_some() && current.catalog.signature.is_none() && 0 < catalog.version;
             return if is_forked { Err(Rejection::Conflict(current.catalog.version)) } else { Ok(false) };
@@ -341,7 +345,8 @@ impl Directory {
     }
 
     fn must_withhold(&self, next: &Catalog, current: &Groups) -> bool {
-        // A catalog from a log has been adopted before.
+        // Until all shards have recovered, catalogs come from the node's own logs. Those were adopted before,
+        // and are not withheld.
         let is_running = self.0.recovered.load(Ordering::Acquire) == self.0.config.cluster.shards;
         let level = self.0.level_at_start.get().max(current.first().store.level.get());
         is_running
@@ -404,6 +409,8 @@ impl Directory {
         if next.continues(current) { Ok(()) } else { Err(Rejection::Conflict(current.version)) }
     }
 
+    /// Builds and publishes the groups and the routes of `catalog`, together with the `withheld` version, if
+    /// any.
     fn publish(
         &self,
         (catalog, withheld): (Arc<Catalog>, Option<Arc<Catalog>>),
@@ -418,7 +425,8 @@ impl Directory {
         let node = (&self.0.config, self.0.sizes, self.0.recovered.load(Ordering::Acquire));
         let (mut groups, mut routes) =
             build(catalog, (Some(previous), previous.1.front_ends.clone()), retiring, node);
-        // Listings and logins rely on group 1 for the newest classes and policy.
+        // Listings and logins read group 1 to make sure that they know the newest classes and policy. That
+        // would be false if the withheld catalog changes them, so group 1 is shown as loading meanwhile.
         let is_outdated = |next: &Arc<Catalog>| {
             next.classes != groups.catalog.classes || next.policy() != groups.catalog.policy()
         };
@@ -440,7 +448,8 @@ impl Directory {
     }
 }
 
-/// Builds the groups of a catalog, reusing those that have not changed. The first `recovered` shards have
+/// Builds the groups of a catalog, reusing those that have not changed. A replica that the catalog removes or
+/// replaces is added to `retiring`, if its shard is among the first `recovered`, which have built their
 /// replicas.
 fn build(
     catalog: Arc<Catalog>,

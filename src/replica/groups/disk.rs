@@ -4,9 +4,9 @@
 //! batches that add data are refused. The *ballast* is a file that protects part of the reserve from other
 //! programs, and is deleted when they have used up the rest.
 //!
-//! Values that exist only in the log are a *debt*: the next snapshot writes them again, and only then can
-//! that log space be reused for deletions. So the disk is also short when further writes would leave too
-//! little space for that snapshot.
+//! Values that exist only in the log are a *debt*: the next snapshot must write them again, and only then can
+//! their log space be reused for the entries that delete data. So the disk is also short when further writes
+//! would leave too little space for that snapshot.
 
 use quorate_core::base::SharedCounter;
 use quorate_core::limits::{BATCH_BYTES_MAX, MIB};
@@ -25,8 +25,8 @@ const NEAR_BYTES_MIN: u64 = 256 << 20;
 /// The free space that the logs report on a short disk. It is too little for batches that add data.
 pub(crate) const SHORT_DISK_LOG_SPACE: u64 = (BATCH_BYTES_MAX + MIB) as u64;
 
-/// Whether a batch adds data. A transaction counts only before it has begun, and a resize only while it
-/// copies.
+/// Whether a batch adds data. `growth` is the front end's estimate. A transaction across partitions counts
+/// only in its first step, so that one that has begun can finish. A resize counts only while it copies.
 #[cold]
 pub(crate) fn adds_data(growth: u64, body: &[u8]) -> bool {
     let may_grow =
@@ -124,32 +124,37 @@ impl Disk {
             && self.reserve_bytes.get() + file_bytes <= self.free_bytes.get()
     }
 
-    /// Updates the state from the file system's free and total bytes. A full snapshot may need `state_bytes`
-    /// in addition to the debt.
+    /// Decides whether the disk is short, and what to do with the ballast.
+    ///
+    /// `free` and `size` are the file system's free and total bytes. `ballast_on_disk` is the current size of
+    /// the ballast file, and `ballast` the wanted one. A full snapshot may need `state_bytes` in addition to
+    /// the `debt`.
     pub fn assess(
         &self,
         [free, size]: [u64; 2],
-        [held, ballast]: [u64; 2],
+        [ballast_on_disk, ballast]: [u64; 2],
         [state_bytes, debt]: [u64; 2],
     ) -> Ballast {
         let reserve = ballast.max((size / SHARE).min(SHARE_BYTES_MAX)) + state_bytes;
-        // Fast writes add to the debt until they are refused.
+        // Allow for the writes that add to the debt before the refusal takes effect.
         let expected_debt = debt + debt / 4;
-        // If another program has taken the space for the debt, refusing writes would not bring it back.
+        // A short disk needs some extra space to recover, so that the state does not flap. If another program
+        // has taken the space for the debt, refusing writes would not bring it back, so the debt then does
+        // not count.
         let margin = match self.is_short() {
             true => reserve / 4 + expected_debt,
-            false if debt <= free + held => expected_debt,
+            false if debt <= free + ballast_on_disk => expected_debt,
             false => 0,
         };
-        let is_short = free + held < reserve + ballast + margin;
+        let is_short = free + ballast_on_disk < reserve + ballast + margin;
         self.free_bytes.set(free);
         self.reserve_bytes.set(reserve);
         self.debt_bytes.set(debt);
         self.log_space_max.set(if is_short { SHORT_DISK_LOG_SPACE } else { u64::MAX });
-        match held {
-            _ if !is_short && held != ballast => Ballast::Create,
+        match ballast_on_disk {
+            _ if !is_short && ballast_on_disk != ballast => Ballast::Create,
             1.. if is_short
-                && (free < reserve / 2 || (free..free + held).contains(&(debt + reserve / 2))) =>
+                && (free < reserve / 2 || (free..free + ballast_on_disk).contains(&(debt + reserve / 2))) =>
             {
                 Ballast::Delete
             }
@@ -157,12 +162,13 @@ impl Disk {
         }
     }
 
-    /// Checks the free space of the data directory's file system, and creates or deletes the ballast. Blocks.
+    /// Checks the free space of the data directory's file system, and creates or deletes the ballast. `needs`
+    /// is the size of the state and the debt, as for `assess`. Blocks.
     pub fn review(&self, data: &Path, ballast_bytes: u64, needs: [u64; 2]) -> io::Result<()> {
         let Some(space) = space(data) else { return Ok(()) };
         let path = data.join(BALLAST);
-        let held = std::fs::metadata(&path).map_or(0, |file| file.len());
-        match self.assess(space, [held, ballast_bytes], needs) {
+        let ballast_on_disk = std::fs::metadata(&path).map_or(0, |file| file.len());
+        match self.assess(space, [ballast_on_disk, ballast_bytes], needs) {
             Ballast::Keep => Ok(()),
             Ballast::Create => host::allocate(&path, ballast_bytes),
             Ballast::Delete => std::fs::remove_file(&path),
@@ -185,9 +191,9 @@ mod tests {
             ((39, 0), Ballast::Keep, true),
             ((40, 0), Ballast::Create, false),
         ];
-        for ((free, held), action, is_short) in steps {
+        for ((free, ballast_on_disk), action, is_short) in steps {
             assert_eq!(
-                (disk.assess([free, 1000], [held, 10], [4, 0]), disk.is_short()),
+                (disk.assess([free, 1000], [ballast_on_disk, 10], [4, 0]), disk.is_short()),
                 (action, is_short),
                 "{free}"
             );

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 /// The first node spreads the snapshot of a large state over this time, and the last over almost twice as much.
 const SAVED_WITHIN: Duration = Duration::from_secs(8);
-/// A partition's share of the snapshot thresholds is at least this.
+/// A class's snapshot thresholds are divided among its partitions, but each gets at least this.
 const SNAPSHOT_ENTRIES_MIN: u64 = 1000;
 const SNAPSHOT_BYTES_MIN: u64 = 1 << 20;
 const TRAILING_ENTRIES_MIN: u64 = 250;
@@ -64,16 +64,18 @@ pub struct Group {
     pub previous: Option<Arc<Group>>,
     /// The local replica's progress through a protocol switch.
     pub handover: Handover,
-    /// The group's class, with the partitions of all its replica sets.
+    /// The whole class. If its partitions are spread over several sets of members, `class` covers only those
+    /// with the same members as this group.
     pub whole: Arc<Class>,
     /// Its members by region, if its protocol needs that.
     pub(super) regions: Vec<NodeSet>,
-    /// Its quota in the catalog, if that has changed.
+    /// Its memory quota in the catalog, if the quota has been changed since the class was created.
     pub quota: Option<Quota>,
     /// The version of the quota that its state has, plus one; 0 while it has none.
     pub(crate) applied_quota: SharedCounter,
     pub usage: super::storage::Usage,
-    /// Whether it was created in a zero-trust cluster.
+    /// Whether it was created in a zero-trust cluster. Its store then accepts no writes until its log
+    /// contains a catalog.
     pub(super) starts_closed: bool,
     config: Arc<Resolved>,
     sizes: Sizes,
@@ -171,7 +173,7 @@ impl Group {
     pub(crate) fn leaves_with_era(&self) -> bool {
         self.is_member && self.class.is_switching() && !self.class.members.contains(self.config.node.id)
     }
-    /// The members that a client addresses. Clients always use the newest era.
+    /// The members to which batches are sent. During a switch those are the new era's.
     fn addressed(&self) -> &Configuration {
         if self.class.is_switching() { self.placement.goal() } else { &self.placement.current }
     }
@@ -196,7 +198,7 @@ impl Group {
         self.replica.is_some_and(|id| current.members.without(current.witnesses).contains(id.position()))
     }
 
-    /// The generation of this node's id in the group.
+    /// How many earlier nodes have had this node's position in the group.
     pub(crate) fn generation(&self) -> u32 {
         self.replica.unwrap_or(self.config.member_id()).generation()
     }
@@ -218,7 +220,7 @@ impl Group {
     pub fn memory_max(&self) -> u64 {
         self.quota.map_or_else(|| self.initial_memory_max(), |quota| quota.bytes)
     }
-    /// The size above which its leader refuses batches; 0 for none, as in a cache.
+    /// The size above which its leader refuses batches; 0 for none, as in a class that evicts keys.
     pub fn admitted_memory_max(&self) -> u64 {
         if self.quota.is_some_and(|quota| quota.eviction != Default::default()) {
             0
@@ -289,7 +291,8 @@ impl Group {
             memory_mib_max: u32::try_from(self.initial_memory_max().div_ceil(1 << 20))
                 .expect("a quota is validated"),
             verify: self.verifies(),
-            // The clients of the other groups sign and order everything.
+            // Only group 1's clients use fast reads and MACs. Those of the other groups sign all requests,
+            // and send reads through the log.
             fast_reads: whole.fast_reads && is_first,
             client_macs: whole.client_macs && is_first,
             leader_offset: self.leader_offset(),
@@ -326,7 +329,8 @@ impl Group {
         let ahead = (position * 1000 / members.len().max(position + 1)) as u64;
         let within = SAVED_WITHIN + SAVED_WITHIN * ahead as u32 / 1000;
         if let Some(schedule) = self.class.protocol.checkpoints(&self.protocol_settings()) {
-            // The core requests snapshots at the same slots on all replicas, so each replica writes more slowly.
+            // The core requests snapshots at the same slots on all replicas, so they cannot be staggered.
+            // Each replica spreads its work over a longer time instead.
             let (beside, every) = (schedule.bytes_during_snapshot_max, schedule.snapshot_every);
             return Triggers {
                 entries: u64::MAX,
@@ -395,7 +399,8 @@ impl Group {
             repairing: status.repairing.clone(),
             availability: self.availability(),
             tuning: self.tuning.clone(),
-            // Also without a replica, because a move can hand a batch to a local replica before the front end learns of it.
+            // Set even on a node without a replica, because a move can hand a batch to a new local replica
+            // before the front end learns of it.
             verification: self.verifies().then(verification),
         };
         if self.id == GROUP_ONE || self.is_settled_member() { view } else { self.without_replica(view) }
@@ -428,7 +433,8 @@ pub(super) fn layout(class: &Class, regions: &Regions) -> Vec<NodeSet> {
     if class.protocol.capabilities().needs_regions() { regions.split(class.members) } else { Vec::new() }
 }
 
-/// The fewest nodes that are a majority in a quorum of these regions.
+/// The fewest nodes that make a quorum of a hierarchical group: a majority in each of a quorum of these
+/// regions.
 fn smallest_quorum(regions: &[NodeSet]) -> Option<usize> {
     let needed = Quorum::new(regions.len(), regions.len().checked_sub(1)? / 3)?.strong();
     let mut majorities: Vec<usize> = regions.iter().map(|nodes| nodes.len() / 2 + 1).collect();

@@ -1,4 +1,4 @@
-//! [`Handover`]: the state that the agents of one replica share when its group switches protocols. An *era* is the period in which the group runs one protocol.
+//! [`Handover`]: the state that the agents of one replica share when its group switches protocols. An *era* is the period in which the group runs one protocol. The old era's log ends at its *stop slot*, and the new one continues from its *base* slot.
 
 use quorate_consensus::Startup;
 use quorate_core::base::{Origin, Slot, lock};
@@ -35,6 +35,7 @@ struct Values {
 pub struct Start {
     pub id: SnapshotId,
     pub members: Members,
+    /// For each origin of batches, the sequence number of its last applied batch.
     pub sessions: Vec<(Origin, u64)>,
 }
 

@@ -73,7 +73,8 @@ fn rule_of(directory: &Path, config: &Resolved) -> Option<Rule> {
         if directory == wal {
             Some(Box::new(move |path| is_numbered(name_of(path), "", ".wal") || is_archive(name_of(path))))
         } else if name_of(directory) == name_of(&wal).replacen("wal", "headers", 1) {
-            // A copy of the headers is emptied together with its log file.
+            // This directory has copies of the log files' headers. Each is emptied together with its log
+            // file, so only one without its log file may hold data.
             let has_original =
                 move |stem: &str| [stem, &format!("{stem}.wal")].iter().any(|it| fs::exists(&wal.join(it)));
             Some(Box::new(move |path| name_of(path).strip_suffix(".headers").is_some_and(&has_original)))
@@ -131,6 +132,7 @@ fn may_hold_data(path: &Path) -> bool {
         .unwrap_or_else(|error| error.kind() != io::ErrorKind::NotFound && name_of(path) != "lost+found")
 }
 
+/// The files in the data directory that a compaction leaves, and that may hold data.
 pub(crate) fn foreign_files(config: &Resolved) -> Vec<Kept> {
     let (mut found, mut unreadable) = (Vec::<(PathBuf, &str)>::new(), Vec::new());
     let mut list = |directory: &Path| {

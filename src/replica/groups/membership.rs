@@ -6,9 +6,9 @@ use crate::identity::members::{read_catalog, stored, waiting_to_join};
 use quorate_core::wire::current_membership::CurrentMembership;
 use quorate_core::wire::members::Membership;
 
-/// Gives the directory what the log may lack: the signed catalog of the charter file, and the stored
-/// membership. Must be called before any peer connects, because a node without the signed catalog would
-/// accept a forged one.
+/// Gives the directory what the log may lack: the signed catalog in the charter file, with which a node
+/// joins, and the stored membership. Must be called before any peer connects, because a node without the
+/// signed catalog would accept a forged one.
 pub fn restore(directory: &Directory) -> Result<(), RunError> {
     let config = directory.config();
     if config.cluster.joined.is_some() {

@@ -1,6 +1,7 @@
 //! The groups of a node: the [`Directory`] holds the newest catalog and one [`Group`] for each of its groups.
 //!
-//! Agents never tell each other about groups. Each checks the directory's version once per turn and reconciles its own state with it.
+//! Agents never tell each other about groups. Each checks the directory's version in every pass of its loop,
+//! and adapts its own state.
 
 pub mod backup_plan;
 pub mod capacity;

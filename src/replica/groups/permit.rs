@@ -23,6 +23,7 @@ pub struct Step {
     pub class: String,
     /// The class's protocol after the step.
     pub to: String,
+    /// The condition on which the step takes place.
     pub when: Trigger,
     /// The encoded catalog, without its trailing signature.
     catalog: String,
@@ -36,13 +37,16 @@ pub struct Permit {
     pub step: Step,
     /// The operator's signature of `step`.
     seal: String,
+    /// This member's share of the catalog's signature, in hexadecimal.
     pub share: String,
 }
 
 impl Step {
+    /// The digest that the operator signs.
     fn digest(&self) -> Digest {
         Digest::of(&serde_json::to_vec(&("quorate permit", self)).expect("plain data"))
     }
+    /// Whether the step applies to this version of the catalog.
     pub fn follows(&self, catalog: &Catalog) -> bool {
         self.after == to_hex(&catalog.digest().0)
     }

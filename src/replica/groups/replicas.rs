@@ -35,18 +35,18 @@ impl Replicas {
         &self.keys
     }
 
-    /// The startup of a replica without a snapshot, in the first epoch that it needs to know.
+    /// The startup parameters of a core without a snapshot, in the first epoch that it needs to know.
     pub fn startup<'a>(&self, group: &Group, now: Instant, seed: &'a mut dyn FnMut() -> u64) -> Startup<'a> {
         let own = Keyring::new(self.keys[0].clone(), []);
-        // Members keep only their newest certificates, so a joiner starts from the members that the signed catalog names. Later it
-        // finds its epoch in its own log.
+        // Members keep only their newest epoch certificates, so a joining replica starts from the members
+        // that the signed catalog names. After a restart it finds its epoch in its own log.
         let is_joining = group.replica.is_some() && !group.is_settled_member();
         let mut membership = match is_joining && group.class.is_changed_by_signature() {
             true => group.placement.current.membership(&group.class),
             false => group.class.membership(),
         };
-        // A member without a state would not vote if it started from a later epoch, and so could block the
-        // election of the leader that would send it one.
+        // In a crash-tolerant group, start from epoch 0. A member without a state would not vote if it
+        // started from a later epoch, and so could block the election of the leader that would send it one.
         if !group.class.protocol.capabilities().is_byzantine() {
             membership.epoch = 0;
         }
@@ -72,8 +72,8 @@ impl Replicas {
         self.start_from(group, now, Start::default(), &[])
     }
 
-    /// Returns the first core of an era and its first records. The core starts at the era's initial snapshot,
-    /// or else without a state.
+    /// Returns the core with which a group begins a new protocol (an era), and its first log records. `start`
+    /// is the snapshot at which the era begins, with its digest. Without it, the core starts without a state.
     pub fn start_era(
         &self,
         group: &Group,

@@ -6,6 +6,7 @@ use std::time::Duration;
 /// A shorter wait is not reported.
 pub(crate) const STALL_AFTER: Duration = Duration::from_secs(5);
 
+/// What the store waits for. `describe` explains each cause.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stall {
     DamagedValue,

@@ -92,11 +92,13 @@ pub struct StoreStatus {
     pub longest_string: SharedCounter,
     /// The logical bytes of the largest record.
     pub largest_record: SharedCounter,
-    /// The size bounds of each bucket (`Options::bounds`). If it is empty, none are published.
+    /// Upper bounds on the sizes in each bucket of the store's table (`Options::bounds`). If it is empty,
+    /// none are published.
     pub bounds: Bounds,
     /// Receives the aggregation rounds of models, for fault detection.
     pub activity: Activity,
-    /// The packets that an eventual group's store has produced for its core.
+    /// The updates for the other replicas that an eventual group's store has produced, and that its core
+    /// sends.
     pub packets: quorate_core::wire::crdt::Packets,
     /// The backups that wait for this store.
     pub captures: Captures,

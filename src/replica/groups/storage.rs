@@ -9,6 +9,7 @@ use quorate_front::{StorageFigures, StorageSource};
 use quorate_runtime::config::{self, Resolved};
 use std::sync::Mutex;
 
+/// A snapshot can be requested at most this many slots ahead of the applied one.
 const PADDING_MAX: u64 = 1024;
 
 /// The memory and disk usage that a group's store publishes.
@@ -34,10 +35,13 @@ pub struct Usage {
     pub is_quorum_short: SharedCounter,
     /// Whether the scrubber has found a damaged index file, so all indexes must be saved again.
     pub has_damaged_index: SharedCounter,
+    /// The applied entries that the continuous backup may still need.
     pub unshipped: super::unshipped::Unshipped,
     pub stall: super::stall::SharedStall,
-    /// This node's alarm: its timestamp, followed by one bit each for lack of disk and lack of memory.
+    /// This node's *alarm*, its last report in the log that it is short of disk or memory: the timestamp,
+    /// followed by one bit for each of the two.
     alarm: SharedCounter,
+    /// The `NodeSet` of the members that have reported a short disk.
     short_members: SharedCounter,
     /// In the store's copy of this struct, a handle to the node's `Disk::news`.
     pub disk_news: SharedCounter,
@@ -70,8 +74,9 @@ impl Usage {
 pub struct Storage {
     pub disk: Disk,
     pub damage: Damage,
-    /// The continuous backup while it runs, and the memory of the entries that wait for it.
+    /// The continuous backup while it runs.
     pub shipping: Mutex<Option<std::sync::Weak<dyn std::any::Any + Send + Sync>>>,
+    /// The memory of the entries that wait for the backup.
     pub unshipped_bytes: SharedCounter,
     shards: Mutex<SortedMap<u8, ValueFiles>>,
     cache_bytes: SharedCounter,
@@ -147,7 +152,8 @@ impl Storage {
         [self.damage.summary().is_some(), !self.damage.restarts.1.is_empty()]
     }
 
-    /// Keeps the disk's reserve. Blocks.
+    /// Estimates the *debt*, the bytes of values that are only in the log and that the next snapshot must
+    /// write, and lets `Disk` check the free space against it. Blocks.
     pub fn review_disk<'u>(
         &self,
         config: &Resolved,
@@ -155,7 +161,8 @@ impl Storage {
     ) -> std::io::Result<()> {
         let (mut logged, mut is_needed) = (0, false);
         for usage in replicas {
-            // Deletions lower the debt. Until the disk is short, all of the log counts, so that it is freed early.
+            // On a short disk, only values that still exist count, so deletions lower the debt. Until then
+            // all of the log counts, so that it is freed early.
             let saving = usage.saved_long_bytes.get() * usage.compaction.is_saving.get();
             let live = if self.disk.is_short() { usage.long_bytes.get().max(saving) } else { u64::MAX };
             logged += usage.logged_bytes.get().min(live);

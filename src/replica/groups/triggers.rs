@@ -22,6 +22,7 @@ pub(crate) struct Triggers {
 }
 
 impl Triggers {
+    /// The initial offset for a threshold of `whole`; see `ahead`.
     pub(crate) fn head_start(&self, whole: u64) -> u64 {
         (u128::from(whole) * u128::from(self.ahead.min(1000)) / 1000) as u64
     }

@@ -1,10 +1,13 @@
-//! [`Unshipped`]: a replica's applied entries that the continuous backup may still need. Every member keeps them, so any member can take over shipping.
+//! [`Unshipped`]: a replica's applied entries that the continuous backup may still need. Every member keeps them, so any member can take over shipping. They are stored in *runs* of consecutive entries, in this format:
 //!
 //! ```text
 //! entry   term u64 · slot u64 · stamp u64 · boot u64 · sequence u64 · min_pending u64 · memory limit u32 · length u32
 //!         · kind u8 · node u8 · lane u8 · body                                                        (little endian)
 //! switch  membership · 2 × (is Byzantine u8 · operator key 32, or zeros)
 //! ```
+//!
+//! `stamp` is the timestamp. `node`, `lane` and `boot` are the batch's origin: its node, front end and
+//! incarnation.
 //!
 //! A protocol switch skips many slots. One entry with a [`Switch`] represents all of them, so that a restore
 //! can follow it.
@@ -27,6 +30,7 @@ const CHUNK_BYTES: usize = 32 << 10;
 /// A spare chunk is freed once it was not needed for this long.
 const SPARE_MS: u64 = 10_000;
 const HEADER_BYTES: usize = 6 * 8 + 2 * 4 + 3;
+/// The origin that marks an entry as a [`Switch`].
 const ERA_ORIGIN: Origin = Origin { node: OPERATOR, lane: era::LANE, boot: 0 };
 
 /// The memory budget for unshipped entries, shared by all replicas of a node.
@@ -204,7 +208,7 @@ impl Unshipped {
 /// A switch of protocol. The catalog forgets the former protocol, but a restore must execute each entry as the replicas did.
 #[derive(PartialEq, Debug)]
 pub struct Switch {
-    /// The members of the new era.
+    /// The members under the new protocol.
     pub members: Membership,
     pub before: FaultModel,
     pub after: FaultModel,

@@ -201,6 +201,8 @@ impl Maker {
         self
     }
 
+    /// Returns the next key. Unless an earlier call has made one that is not in force yet, it takes the key
+    /// that the operator has supplied or generates one, and stores it as the next key.
     fn make(&self) -> io::Result<SecretKey> {
         let next = next_file(&self.key_file);
         let listed =
@@ -212,7 +214,7 @@ impl Maker {
             // The next key was generated but has not come into force yet, so reuse it.
             Some(key) if is_listed(&own) => return Ok(key),
             None if is_listed(&own) => &own,
-            // Either key may be a revoked one.
+            // The membership lists neither key, so either may be a revoked one, and no file may be replaced.
             _ => {
                 return Err(io::Error::other(
                     "the members that this node knows list none of its keys; let it catch up",

@@ -17,7 +17,8 @@ use std::sync::Mutex;
 const REQUEST: u8 = 0;
 const REPLY: u8 = 1;
 const PART_BYTES: usize = PAYLOAD_BYTES_MAX - 11;
-/// Enough for the largest share of an approval, and fewer than the inbox holds per sender.
+/// The most parts of a reply. It is enough for the largest share of an operator's signature, and fewer than
+/// the receiver's inbox holds per sender.
 const PARTS_MAX: u8 = 20;
 
 pub type Id = [u8; 8];

@@ -1,4 +1,4 @@
-//! [`History`]: the most recent features of peers, gradient workers and clients, and their CSV form.
+//! [`History`]: the most recent measurements of peers, gradient workers and clients that fault detection uses, and their CSV form.
 
 use quorate_learn::detect::{ClientSample, Round, Sample, Window, WorkerSample};
 use std::collections::VecDeque;
@@ -14,7 +14,7 @@ type Rows<T> = VecDeque<(u64, T)>;
 pub struct History {
     /// Each row has the peer's id, its sample, and the bytes that this node logged in the period.
     peers: Rows<(u32, Sample, u64)>,
-    /// This node's own scheduling lateness and log flush time.
+    /// How late this node's own thread was scheduled, and how long its log took to flush, in milliseconds.
     observers: Rows<(f32, Option<f32>)>,
     workers: Rows<(Arc<str>, WorkerSample)>,
     clients: Rows<ClientSample>,
@@ -28,6 +28,7 @@ fn add<T>(rows: &mut Rows<T>, at: u64, row: T) {
 }
 
 impl History {
+    /// Adds the measurements of one interval. `name` gives the id of the node at a position.
     pub fn add_window(&mut self, window: &Window, name: &dyn Fn(u8) -> u32) {
         add(&mut self.observers, window.now.clock_ms, (window.lateness_ms, window.flush_ms));
         for sample in &window.samples {

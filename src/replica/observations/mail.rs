@@ -25,7 +25,8 @@ pub enum Topic {
     Console = 3,
     /// Heartbeats that report which nodes reach each other.
     Split = 4,
-    /// Measurements for adaptation, and shares of permitted switches.
+    /// Measurements for adaptation, and the shares of the operator's signature on a protocol switch
+    /// (`groups::permit`).
     Adapt = 5,
     /// The reports of the continuous backup.
     Backup = 6,

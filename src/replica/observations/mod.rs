@@ -23,15 +23,18 @@ use std::time::Duration;
 pub struct Detection {
     /// Messages from the admin threads of other nodes.
     pub mail: Mail,
+    /// Requests to other nodes that await a reply.
     pub calls: calls::Calls,
-    /// Measurement windows from the replica agent of shard 0, which rings `measured`. The agent probes only
-    /// if the queue has a consumer.
+    /// The measurements of each interval, from the replica agent of shard 0. That agent probes its peers only
+    /// if this queue has a consumer.
     pub windows: Queue<Window>,
     /// Like `windows`, for adaptation.
     pub adapt_windows: Queue<Window>,
+    /// Wakes the consumers when a window has been queued.
     pub measured: Bell,
+    /// What clients and gradient workers have done.
     pub activity: Activity,
-    /// Scores posted by a user, and how long each is valid.
+    /// The suspicion scores for nodes that a user has posted, and how long each is valid.
     pub posted: Queue<(NodeId, f32, Duration)>,
     pub report: Latest<Report>,
     history: Mutex<History>,

@@ -1,8 +1,12 @@
-//! [`ReplicaAgent`]: connects one shard to the ring buffers of the other agents.
+//! [`ReplicaAgent`]: connects one shard, with the protocol cores of its groups, to the ring buffers of the other agents.
 //!
-//! The agent does no I/O. Output that must not be lost (log records, committed entries, answers) waits here
-//! when a ring is full, and no input is taken meanwhile. Messages to peers, which may be lost anyway, are
-//! dropped and counted.
+//! The agent does no I/O. In each *turn* it takes input from the rings, and then *settles*: it lets the cores
+//! produce their output, and passes that on. Output that must not be lost (log records, committed entries,
+//! answers) waits here when a ring is full, and no input is taken meanwhile. Messages to peers, which may be
+//! lost anyway, are dropped and counted.
+//!
+//! A *ticket* is the sequence number of a log write. An *era* is the period in which a group runs one
+//! protocol. The rings `keeps` and `kept` lead to and from the snapshot manager.
 
 mod admin_requests;
 mod compaction;
@@ -75,8 +79,8 @@ use std::sync::Arc;
 /// The most inputs taken from each ring in a turn.
 const TURN_INPUTS_MAX: usize = 256;
 
-/// With this many requests waiting for the snapshot manager, no input is taken. The manager is deliberately
-/// slow.
+/// With this many requests waiting for the snapshot manager, no input is taken. The manager limits its own
+/// speed, so it can fall behind.
 const KEEPS_WAITING_MAX: usize = 64;
 
 /// Reads whose id has this bit are the node's own probes, not a client's.
@@ -243,9 +247,9 @@ pub struct Surroundings {
     pub replicas: Replicas,
     /// Compares clocks and feature levels with the peers.
     pub monitor: Monitor,
-    /// See `Log::must_sync`.
+    /// Set to 1 to make the log sync its writes even if `is_volatile` is configured.
     pub must_sync: SharedCounter,
-    /// Only the first shard has them.
+    /// Exchanges subscriber counts with the peers. Only the first shard does that.
     pub subscriptions: Option<Subscriptions>,
 }
 
@@ -261,17 +265,23 @@ pub struct ReplicaAgent {
     progress: SortedMap<GroupId, Progress>,
     /// Group 1 and the groups whose store is behind their core. Only these stores' counters are polled.
     applying: Applying,
+    /// Keeps the shard's groups in line with the directory.
     hosting: Hosting,
+    /// The protocol switches in progress.
     switches: switching::Switches,
+    /// The front end's requests that wait because their group has no space for them.
     backlogs: SortedMap<GroupId, VecDeque<Demand>>,
     /// Until when a group ignores a peer that has flooded it.
     blocked_peers: SortedMap<(GroupId, NodeId), Instant>,
+    /// The output of the current turn.
     effects: Effects,
+    /// Output that waits for space in its ring.
     waiting: Waiting,
     /// Set to the time of the last turn if that turn took no input because a ring was full.
     blocked_at: Option<Instant>,
     /// The time of the last turn.
     now: Instant,
+    /// For each of `observed.peers`, the last seen count of lost messages.
     lost_seen: Vec<u64>,
     /// The indexes in `observed.peers` of the current peers.
     current_peers: Vec<usize>,
@@ -281,19 +291,22 @@ pub struct ReplicaAgent {
     linked: NodeSet,
     /// The epoch and its last slot, as last published.
     epoch: Option<(u64, Option<Slot>)>,
+    /// How far this node has followed the membership of group 1.
     following: members::Following,
     durable_seen: u64,
     /// The newest ticket that the shard treats as durable: `durable_seen`, or a later one if `is_volatile` is
     /// set.
     counted: u64,
-    /// See `Log::must_sync`.
+    /// Set to 1 to make the log sync its writes even if `is_volatile` is configured.
     must_sync: SharedCounter,
     log_space_seen: u64,
-    /// `Disk::news`, and its value when it was last read.
+    /// A counter that changes when the set of members with low disk space does (`Disk::news`), and its value
+    /// when it was last read.
     disk_news: (SharedCounter, u64),
     draining: bool,
     /// When the followers' progress was last published.
     followers_at: Option<Instant>,
+    /// The admin endpoint's reads in progress: the id, the read index once it is known, and the callback.
     probes: Vec<(u64, Option<Slot>, Probe)>,
     probe_next: u64,
     transfers: SortedMap<GroupId, admin_requests::Transfer>,
@@ -301,8 +314,10 @@ pub struct ReplicaAgent {
     classes: ClassMetrics,
     /// Nanoseconds that the front end's batches waited for a turn.
     queue: Histogram<u64>,
+    /// Each protocol violation of a peer, and how often it occurred.
     faults: Vec<(Fault, u64)>,
     monitor: Monitor,
+    /// Measures the peers, for fault detection.
     probing: detection::Probing,
     subscriptions: Option<Subscriptions>,
     clock_guard: ClockGuard,
@@ -493,6 +508,8 @@ impl ReplicaAgent {
         count
     }
 
+    /// Dispatches a peer's message. Those that concern the node, such as reports, memberships and catalogs,
+    /// are handled here. The others go to their group, unless the sender is blocked or not admitted.
     fn receive(&mut self, now: Instant, wall: Stamp, opened: Opened) {
         let opened = if opened.group == GROUP_ONE { Some(opened) } else { self.sort_by_era(now, opened) };
         let Some(opened) = opened else { return };
@@ -525,7 +542,8 @@ impl ReplicaAgent {
                 | forward::Message::Replied(forward::Reply { lane: LEVEL_LANE, .. })),
             ) if opened.group == GROUP_ONE && self.confirm_level(opened.from, message) => return,
             Message::Forward(_) => (),
-            // A crash-tolerant core assumes that every sender is a node.
+            // Drop a native client's protocol messages, because a crash-tolerant core assumes that every
+            // sender is a node.
             _ if quorate_core::limits::is_client(opened.from)
                 && opened.group == GROUP_ONE
                 && self.has_learners() =>
@@ -584,7 +602,8 @@ impl ReplicaAgent {
         }
     }
 
-    /// Ends a turn.
+    /// Ends a turn: lets the cores produce their output, and passes it to the rings. Repeats that while it
+    /// makes further work possible.
     fn settle(&mut self, now: Instant, clock: Stamp, driver: &dyn Driver) {
         loop {
             let mut fresh = || read_clock::read(&mut self.clock_guard, driver);

@@ -2,7 +2,8 @@
 
 use quorate_core::base::{GroupId, SortedSet};
 
-/// The most groups that one turn polls. After a start or a failover thousands wait, and the store gets to only a few of them per turn.
+/// The most groups that are polled in one pass of the agent's loop. After a start or a failover thousands
+/// wait, and the store gets to only a few of them per pass.
 const POLLS_PER_TURN: usize = 256;
 
 /// A set of groups that are polled in rotation.

@@ -11,14 +11,14 @@ const BEHIND_MAX: u64 = 1024;
 #[derive(Clone, Copy, Debug)]
 pub struct CatchUp {
     /// The newest slot of the log at the start. Some of those entries may never be committed.
-    begun_at: Slot,
+    last_at_start: Slot,
     done: bool,
 }
 
 impl CatchUp {
     /// `last` is the log's last slot.
     pub fn new(last: Slot) -> CatchUp {
-        CatchUp { begun_at: last, done: false }
+        CatchUp { last_at_start: last, done: false }
     }
 
     /// Whether commands must be refused because the node is loading: the group has a leader or needs none,
@@ -26,7 +26,7 @@ impl CatchUp {
     /// instead. Once the store has caught up, this stays false.
     pub fn is_loading(&mut self, can_serve: bool, commit: Slot, last: Slot, applied: Slot) -> bool {
         // Do not wait for entries that a new leader has since truncated.
-        let goal = commit.max(self.begun_at.min(last));
+        let goal = commit.max(self.last_at_start.min(last));
         let behind = applied.0 + BEHIND_MAX < goal.0;
         self.done |= can_serve && !behind;
         !self.done && can_serve
@@ -39,8 +39,8 @@ mod tests {
 
     /// Each step has: whether there is a leader, commit, last, applied, and whether the node should be
     /// loading.
-    fn check(begun_at: u64, steps: &[(bool, u64, u64, u64, bool)]) {
-        let mut catch_up = CatchUp::new(Slot(begun_at));
+    fn check(last_at_start: u64, steps: &[(bool, u64, u64, u64, bool)]) {
+        let mut catch_up = CatchUp::new(Slot(last_at_start));
         for &(leader, commit, last, applied, expected) in steps {
             let loading = catch_up.is_loading(leader, Slot(commit), Slot(last), Slot(applied));
             assert_eq!(loading, expected, "leader {leader} commit {commit} last {last} applied {applied}");

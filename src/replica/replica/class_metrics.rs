@@ -34,7 +34,7 @@ impl Default for Class {
 #[derive(Default)]
 pub(super) struct ClassMetrics {
     classes: PerClass<Class>,
-    /// When each write batch without an outcome left the front end, by group and sequence number.
+    /// When each write batch without an outcome was submitted by the front end, by group and sequence number.
     pending: SortedMap<(GroupId, u64), Instant>,
 }
 
@@ -57,7 +57,8 @@ impl ClassMetrics {
         self.pending.insert((group, *sequence), *left);
     }
 
-    /// Counts the outcomes among the effects of a turn. `own` is the origin of this shard's batches.
+    /// Counts the outcomes in the shard's latest output. `own` is the origin with which this shard labels its
+    /// batches.
     #[inline]
     pub fn observe(&mut self, now: Instant, own: Origin, effects: &Effects) {
         if !self.pending.is_empty() {

@@ -47,9 +47,11 @@ pub(super) struct Reading {
 pub(super) struct ClockGuard {
     pub bounds: ClockBounds,
     last: Option<Reading>,
+    /// When the last suspend or leap of the wall clock was noticed.
     trusted_since: Instant,
     /// For each connected peer: when its comparison window began, and its clock at that time.
     windows: Vec<(NodeId, Instant, Stamp)>,
+    /// Leases are not used before this time.
     off_until: Instant,
 }
 
@@ -67,7 +69,8 @@ impl ClockGuard {
         if has_leapt || last.suspended + SUSPEND_MIN <= reading.suspended {
             self.trusted_since = now;
         }
-        // An interruption between two clock reads makes the suspended time look too short.
+        // Keep the maximum, because an interruption between two clock reads makes the suspended time look too
+        // short.
         self.last = Some(Reading { suspended: last.suspended.max(reading.suspended), ..reading });
         self.trusted_since
     }

@@ -1,4 +1,8 @@
 //! [`GroupReplica`]: one group's state in a shard. It holds the protocol core, this node's pending writes (the *route*) and reads, and the limits that a leader enforces.
+//!
+//! A batch's *origin* is the front end that submitted it, and its *growth* is the most that it can add to the
+//! store. A *ticket* is the sequence number of a log write. An *era* is the period in which the group runs
+//! one protocol, and ends at its *stop slot*.
 
 use super::log_time::LogTime;
 use super::read_modes::ReadModes;
@@ -37,9 +41,10 @@ const _: () = assert!(disk::SHORT_DISK_LOG_SPACE < LOG_SPACE_MIN);
 /// The target queueing delay in protocols whose backups monitor the primary's latency. They complain at twice
 /// this delay.
 const MONITORED_DELAY: Duration = Duration::from_millis(25);
-/// A monitored primary throttles an origin that has more than 64 batches outstanding. Each round of reads
-/// counts as a batch too, and some batches are resent.
+/// In those protocols the primary throttles an origin that has more than 64 batches outstanding. This limit
+/// is lower, because each read-index request counts as a batch too, and some batches are resent.
 const MONITORED_BATCHES_MAX: usize = 44;
+/// The limit on outstanding read-index requests in those protocols.
 const MONITORED_ROUNDS_MAX: u64 = 8;
 
 fn is_monitored(protocol: Capabilities) -> bool {
@@ -105,7 +110,9 @@ pub struct GroupReplica<E> {
     /// The ticket of the core's newest record.
     pub(super) last_ticket: Ticket,
     pub(super) route: Route,
+    /// The linearizable reads.
     pub(super) reads: Reads,
+    /// The reads in other modes.
     pub(super) modes: ReadModes,
     pub(super) guards: Guards,
     leader: Option<NodeId>,
@@ -116,7 +123,9 @@ pub struct GroupReplica<E> {
     proposed: VecDeque<Proposed>,
     /// How many of `proposed` are committed.
     committed: usize,
+    /// The total growth of `proposed`.
     growth: u64,
+    /// The total body bytes of `proposed`.
     bytes: usize,
     /// The store's last applied slot.
     pub(super) applied: Slot,
@@ -124,7 +133,8 @@ pub struct GroupReplica<E> {
     pub(super) memory: u64,
     due: Option<Stamp>,
     last_append: Instant,
-    /// No request expires before this instant (`shard::pauses`).
+    /// No request times out before this instant, because the shard's thread has just been paused
+    /// (`shard::pauses`).
     pub(super) excused_until: Instant,
     /// Since when a store on another thread has had entries and applied none. Tracked only in
     /// Byzantine-tolerant groups.
@@ -132,7 +142,9 @@ pub struct GroupReplica<E> {
     pub(super) contention: super::shard::contention::Contention,
     /// Nanoseconds from the proposal of an entry to its commit, at the leader.
     pub quorum: Histogram<u64>,
+    /// Times the round trips of appends to the followers.
     trips: Trips,
+    /// The source of timestamps for new entries.
     pub(super) time: LogTime,
     /// `time` follows the entries from this slot on. An eventual log may replay timestamps that it has since
     /// revoked.
@@ -143,16 +155,19 @@ pub struct GroupReplica<E> {
     pub(super) voted: Option<Vote>,
     /// This node's vote for a quota, while it waits to be sent.
     pub(super) quota_vote: Option<Quota>,
+    /// This node's report that it is short of memory or disk, while it waits to be sent.
     pub(super) alarm_vote: Option<Alarm>,
     /// Whether the replica's files are damaged, so that its core gets no input (`groups::damage`).
     pub(super) is_suspended: bool,
     /// The members that are low on disk space.
     pub(super) short_members: NodeSet,
+    /// The entries without commands that this node has yet to submit, for compaction or to advance log time.
     pub(super) markers: Markers,
     /// Whether the log holds a batch of this incarnation that this process did not create, which means that
     /// the process was resumed from a memory snapshot.
     pub(super) is_forked: bool,
     pub(super) era: ReplicaEra,
+    /// The stale reads that non-members have sent to this replica.
     pub(super) routed: super::routed_reads::RoutedReads,
     /// The timeout that adaptation has given the core; zero for none.
     pub(super) timeout: Duration,
@@ -266,7 +281,8 @@ impl<E: ProtocolExt> GroupReplica<E> {
         self.modes.stale.shrink();
     }
 
-    /// How many batches of this node's clients are outstanding, and how many of their reads wait here.
+    /// How many write batches of this node's clients are outstanding, and how many linearizable read batches
+    /// wait here.
     pub fn waiting(&self) -> (usize, usize) {
         (self.route.len(), self.reads.len())
     }
@@ -337,7 +353,8 @@ impl<E: ProtocolExt> GroupReplica<E> {
             return Err(Refusal::NotLeader);
         }
         let memory = self.memory.saturating_add(self.growth).saturating_add(batch.growth);
-        // Without one trusted leader, each store enforces the limit itself (`Entry::memory_mib_max`).
+        // Only a single trusted leader enforces the memory limit here. Otherwise each store enforces it
+        // itself (`Entry::memory_mib_max`).
         let is_guarded = 0 < self.guards.memory_max && self.capabilities.submission == Submission::Leader;
         if is_guarded && 0 < batch.growth && self.guards.memory_max < memory {
             return Err(Refusal::OutOfMemory);
@@ -438,7 +455,9 @@ impl<E: ProtocolExt> GroupReplica<E> {
             && self.guards.expiry_pause <= now.since(self.last_append)
     }
 
-    /// Without a leader, `wants_timestamp` would stay true after a refusal, and the shard would spin for as long as it lacks a quorum.
+    /// In a leaderless group, starts the pause after an attempt to propose an empty entry, even if it was
+    /// refused. Otherwise `wants_timestamp` would stay true, and the shard would spin for as long as it lacks
+    /// a quorum.
     pub(super) fn note_timestamp_attempt(&mut self, now: Instant) {
         if self.submits_locally() {
             self.last_append = now;
@@ -490,7 +509,8 @@ pub fn waits(write_wait: Duration, answer_within: Duration) -> (route::Options, 
     (route, reads::Options { wait: write_wait, ..reads::Options::default() })
 }
 
-/// The route for a protocol. `may_omit_retries` is false if the caller has chosen `options.retry_after`.
+/// Creates the route for a protocol, with its congestion window and retry time. `may_omit_retries` is false
+/// if the caller has chosen `options.retry_after`.
 pub(super) fn route(
     origin: Origin,
     options: route::Options,

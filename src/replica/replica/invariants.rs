@@ -15,7 +15,9 @@ pub(super) struct Observer {
 }
 
 impl Observer {
-    /// While leadership `is_changing`, a core may name the node that it expects to lead another term, so nothing is recorded.
+    /// Records the leader of a new term in `history`, and returns a report if the commit index has decreased.
+    /// While leadership `is_changing`, a core may name the node that it expects to lead another term, so no
+    /// leader is recorded.
     #[inline]
     pub fn observe(
         &mut self,

@@ -5,21 +5,21 @@ use quorate_core::base::log_clock::ContinuedClock;
 use quorate_core::base::{Instant, Stamp};
 use std::time::Duration;
 
-/// The speed of extrapolated log time, in percent of real time. It is below that of the bound by which PBFT
-/// backups accept timestamps (`pbft::timestamps`).
+/// The speed of extrapolated log time, in percent of real time. PBFT backups accept timestamps up to a bound
+/// that advances faster than this (`pbft::timestamps`), so they never reject an extrapolated one.
 const SPEED: u64 = 90;
 /// Extrapolation from a timestamp starts only after this delay, by which time the other replicas have seen it
 /// too.
 const DELAY: Duration = Duration::from_millis(250);
-/// A new timestamp that is this many milliseconds behind shows that the group's time differs from this
-/// replica's.
+/// If a committed timestamp is this many milliseconds behind the extrapolated time, the group's time differs
+/// from this replica's, and extrapolation restarts from it.
 const BEHIND_MAX_MS: u64 = 5_000;
 
 /// The source of the timestamps that a leader puts on entries.
 #[derive(Default)]
 pub(super) struct LogTime {
     newest: Stamp,
-    run_on: ContinuedClock,
+    extrapolated: ContinuedClock,
 }
 
 impl LogTime {
@@ -29,15 +29,16 @@ impl LogTime {
             return;
         }
         self.newest = timestamp;
-        // Restarting from this clock's own timestamps would lose the commit latency each time.
-        let own = self.run_on.at(now, SPEED);
+        // Do not restart from a timestamp that this extrapolation has produced itself. It is older by the
+        // commit latency, which would be lost each time.
+        let own = self.extrapolated.at(now, SPEED);
         if own < timestamp || BEHIND_MAX_MS < own.0 - timestamp.0 {
-            self.run_on = ContinuedClock::new(timestamp, now.after(DELAY));
+            self.extrapolated = ContinuedClock::new(timestamp, now.after(DELAY));
         }
     }
     /// The timestamp for an entry that is proposed now.
     pub fn timestamp(&self, now: Instant, clock: Stamp) -> Stamp {
-        clock.max(self.run_on.at(now, SPEED))
+        clock.max(self.extrapolated.at(now, SPEED))
     }
 }
 

@@ -18,20 +18,22 @@ type Peers = [(NodeId, PeerCounters)];
 /// Sends the periodic report to peers, and tracks their clocks and feature levels.
 pub struct Monitor {
     me: NodeId,
+    /// The feature levels that are in force, wanted, and recorded in the superblock.
     levels: Levels,
     /// A level that is known to be in force, whatever the store has applied.
     level_min: u64,
-    /// The newest durable batch of the log.
+    /// The number of the log's newest durable write batch.
     position: SharedCounter,
     /// Clocks that differ by no more than this agree.
     skew_max_ms: u64,
     /// The quorum's clock minus the local monotonic clock, while the clocks of a majority are known.
     quorum_offset: Option<u64>,
-    /// Like `quorum_offset`, for the earliest time that a majority has not passed.
+    /// Like `quorum_offset`, for the *ceiling*: the earliest time that the clocks of a majority have not
+    /// passed.
     ceiling_offset: Option<u64>,
-    /// The last `quorum_offset`, which is not lowered when peers' clocks become unknown. Otherwise a node
-    /// with a slow clock that is cut off would set deadlines too early.
-    held_offset: Option<u64>,
+    /// Like `quorum_offset`, but it is kept when peers' clocks become unknown, and then lowered only to the
+    /// ceiling. Otherwise a node with a slow clock that is cut off would set deadlines too early.
+    retained_offset: Option<u64>,
     /// Members without whose votes the operator wants the level to rise.
     excused: NodeSet,
     /// When the operator last set `excused`, in seconds. It orders this node's votes across restarts.
@@ -51,7 +53,7 @@ impl Monitor {
             skew_max_ms,
             quorum_offset: None,
             ceiling_offset: None,
-            held_offset: None,
+            retained_offset: None,
             excused,
             due: Instant::ZERO,
         }
@@ -79,7 +81,8 @@ impl Monitor {
 
     /// The report for all members.
     pub(super) fn report(&self, clock: Stamp, is_volatile: bool) -> Message {
-        // The last batch of an idle log is empty, and recovery may cut it without losing anything.
+        // Leave out the last write batch. In an idle log it is empty, and recovery may cut it without losing
+        // anything, which must not look like a rollback.
         let position = if is_volatile { 0 } else { self.position.get().saturating_sub(1) };
         Message::Report { clock, position }
     }
@@ -92,13 +95,14 @@ impl Monitor {
         self.quorum_offset = clocks.get(members.len() / 2).map(|shared| shared.0.wrapping_sub(now.millis()));
         self.ceiling_offset =
             clocks.iter().nth_back(members.len() / 2).map(|ceiling| ceiling.0.wrapping_sub(now.millis()));
-        let held = self.held(now).filter(|_| clocks.len() < members.len());
-        let held = held.map(|held| self.ceiling(now).map_or(held, |ceiling| held.min(ceiling)));
-        let held = held.max(clocks.get(members.len() / 2).copied());
-        self.held_offset = held.map(|held| held.0.wrapping_sub(now.millis()));
+        let retained = self.retained(now).filter(|_| clocks.len() < members.len());
+        let retained =
+            retained.map(|retained| self.ceiling(now).map_or(retained, |ceiling| retained.min(ceiling)));
+        let retained = retained.max(clocks.get(members.len() / 2).copied());
+        self.retained_offset = retained.map(|retained| retained.0.wrapping_sub(now.millis()));
     }
-    fn held(&self, now: Instant) -> Option<Stamp> {
-        Some(Stamp(self.held_offset?.wrapping_add(now.millis())))
+    fn retained(&self, now: Instant) -> Option<Stamp> {
+        Some(Stamp(self.retained_offset?.wrapping_add(now.millis())))
     }
     /// A time that the clocks of a majority have not passed, while they are known.
     pub(super) fn ceiling(&self, now: Instant) -> Option<Stamp> {
@@ -107,10 +111,11 @@ impl Monitor {
     /// The quorum's clock, if `clock` disagrees with it. The quorum's time is extrapolated with the monotonic
     /// clock, so a jump of the local wall clock is detected immediately.
     pub(super) fn correction(&self, now: Instant, clock: Stamp) -> Option<Stamp> {
-        // The held time only raises a clock, because it falls behind while the machine is suspended.
-        let held = self.held(now)?;
-        if self.skew_max_ms < held.0.saturating_sub(clock.0) {
-            return Some(held);
+        // The retained time is used only to correct a clock upwards, because it falls behind while the
+        // machine is suspended.
+        let retained = self.retained(now)?;
+        if self.skew_max_ms < retained.0.saturating_sub(clock.0) {
+            return Some(retained);
         }
         let shared = self.quorum_offset?.wrapping_add(now.millis());
         (self.skew_max_ms < shared.abs_diff(clock.0)).then_some(Stamp(shared))

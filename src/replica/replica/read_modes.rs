@@ -1,4 +1,8 @@
 //! [`ReadModes`]: sorts the reads of one group by their mode, and gets each kind the read index that it needs.
+//!
+//! A *round* is one request for a read index. A *lease* read gets its index from a leader's lease, without a
+//! quorum. *Bounded* and *local* reads may be stale, with or without a bound. A *degrading* read is
+//! linearizable if possible, and otherwise bounded.
 
 use super::group::GroupReplica;
 use super::reads::{self, Reads};
@@ -24,7 +28,8 @@ pub(super) fn allows_stale(request: &Demand) -> bool {
 /// The read settings and counters that all groups of a shard share.
 #[derive(Default)]
 pub(super) struct ReadPolicy {
-    /// When the cores were allowed to make lease promises, if they were.
+    /// Since when the cores may promise a leader not to vote for another, which is the basis of leases.
+    /// `None` if they may not.
     pub promises_since: Option<Instant>,
     /// Whether reads may rely on a lease now.
     pub may_lease: bool,
@@ -38,7 +43,8 @@ pub(super) struct ReadPolicy {
     pub degraded: SortedSet<GroupId>,
 }
 
-/// Reads the monotonic clock again, and returns it with [`ReadClock::trusted_since`].
+/// Reads the monotonic clock again. Returns it with the instant since which that clock is known not to have
+/// stopped ([`ReadClock::trusted_since`]).
 pub(super) type FreshClock<'a> = &'a mut dyn FnMut() -> (Instant, Instant);
 
 /// The lease, bounded, local and degrading reads of one group.

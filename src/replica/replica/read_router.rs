@@ -29,12 +29,14 @@ pub(super) struct Read {
 
 #[derive(Default)]
 pub(super) struct ReadRouter {
+    /// Has the replica that adaptation has chosen.
     pub tuning: Option<Arc<Tuning>>,
     /// The replica that has the outstanding reads; 0 for none.
     replica: NodeId,
     /// Whether the link to that replica was lost. The replica may have restarted with an older state than it
     /// has shown.
     is_link_lost: bool,
+    /// The sequence number of the batch that the replica must apply before these reads.
     after: u64,
     /// The outstanding reads with their submission times. The last `unsent` have not been sent yet.
     open: VecDeque<(Instant, Read)>,
@@ -57,7 +59,8 @@ impl ReadRouter {
         self.is_link_lost |= peer == self.replica;
     }
 
-    /// Returns the reads that must go through the log instead.
+    /// Queues a read for the chosen replica. Returns the reads that must go through the log instead, which is
+    /// all of them if that replica has changed or `may_route` is false.
     pub fn submit(&mut self, now: Instant, read: Read, may_route: bool) -> Vec<Read> {
         let chosen = self.tuning.as_ref().filter(|_| may_route).map_or(0, |it| it.read_replica.load(Relaxed));
         self.open.push_back((now, read));

@@ -1,10 +1,10 @@
 //! The linearizable reads of one front end for one group. Each waits for a read index and then goes to the
 //! store.
 //!
-//! All reads that are waiting at the end of a turn share one read-index request to the core, called a
-//! *round*. A later round's index also serves earlier reads, because it covers everything acknowledged before
-//! them. It has to: otherwise a retried read could see a newer state than a later read on the same
-//! connection.
+//! All reads that are waiting at the end of a pass of the agent's loop share one read-index request to the
+//! core, called a *round*. A later round's index also serves earlier reads, because it covers everything
+//! acknowledged before them. It has to: otherwise a retried read could see a newer state than a later read on
+//! the same connection.
 
 use bytes::Bytes;
 use quorate_core::base::{Arrange, Instant, Slot};
@@ -36,7 +36,7 @@ impl Default for Options {
     }
 }
 
-/// The reads from one turn of the front end.
+/// One batch of reads from the front end.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PendingRead {
     /// The id that the front end assigned.
@@ -53,11 +53,13 @@ pub struct PendingRead {
 pub(crate) struct Reads {
     options: Options,
     waiting: VecDeque<PendingRead>,
-    /// Invariant: rounds are non-decreasing from front to back.
+    /// The reads whose round has begun, each with that round and its start time. Invariant: rounds are
+    /// non-decreasing from front to back.
     asked: VecDeque<(u64, Instant, PendingRead)>,
     /// Reads whose index is known. They go to the store only once it is committed locally, which may never
     /// happen if the node loses its leader.
     granted: VecDeque<(Slot, PendingRead)>,
+    /// The number of the last round.
     round: u64,
     /// While this many rounds are outstanding, new reads wait for the next one.
     pub(super) rounds_max: u64,
@@ -117,7 +119,8 @@ impl Reads {
         Some(round)
     }
 
-    /// Whether a store at `applied` has everything that an earlier incarnation of the node had executed.
+    /// Whether a store at `applied` has everything that an earlier incarnation of the node had executed. That
+    /// holds once it has reached this incarnation's first read index.
     pub fn is_current(&self, applied: Slot) -> bool {
         self.first.is_some_and(|slot| slot <= applied)
     }

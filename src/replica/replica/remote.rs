@@ -1,8 +1,10 @@
 //! [`Remote`]: how a node or a native client submits batches to a group without using a replica of its own.
 //!
-//! The node is a client of the group, under the id `clients::client_id`. Its batches carry sequence numbers, so a retry takes effect
-//! once, and the members keep the replies to the last [`WINDOW`] batches. Reads go through the log, except those that a
-//! [`ReadRouter`] takes.
+//! The node is a client of the group, under the id `clients::client_id`. Its batches carry sequence numbers,
+//! so a retry takes effect once, and the members keep the replies to the last [`WINDOW`] batches. Reads go
+//! through the log, except the stale reads that a [`ReadRouter`] sends to one replica.
+//!
+//! In messages, `boot` is the client's incarnation, and `lane` its request stream.
 
 use super::read_router::{Read, ReadRouter};
 use super::route::{self, Dispatch, Route};
@@ -18,7 +20,7 @@ use quorate_front::native::{Core, WINDOW, reply_ends};
 pub struct Remote {
     pub(super) transport: Transport,
     sequence: u64,
-    /// The outstanding batches, each with its growth.
+    /// The outstanding batches by sequence number, each with the most that it can add to the store.
     open: SortedMap<u64, (Request, Body, u64)>,
     /// Answers that an earlier transport had not delivered yet.
     answers: Vec<Answer>,
@@ -183,7 +185,7 @@ impl Remote {
         }
         match &mut self.transport {
             Transport::Trusting(forwarder) => {
-                self.open.keys().for_each(|sequence| forwarder.route.loosen(*sequence))
+                self.open.keys().for_each(|sequence| forwarder.route.mark_may_be_appended(*sequence))
             }
             Transport::Voting(core) => core.send_to_all(now),
         }
@@ -394,6 +396,8 @@ impl Forwarder {
         self.answers.extend(self.open.remove(&sequence).map(|_| Answer::WriteFailed { sequence, why }));
     }
 
+    /// Fails the expired batches, moves on to the next linked member if the target has refused or is silent,
+    /// and sends the waiting batches.
     fn settle(&mut self, now: Instant, linked: NodeSet, out: &mut Vec<Outgoing>) {
         let mut failed = Vec::new();
         self.route.expire(now, &mut failed);
@@ -401,7 +405,8 @@ impl Forwarder {
         failed.into_iter().for_each(|(sequence, why)| self.fail(sequence, why));
         let was_refused = self.paused_until.take_if(|until| *until <= now).is_some();
         let is_silent = !self.route.is_empty() && self.silent_at() <= now;
-        // Only the member that may have a batch can tell its outcome, so the retries go there until the batch expires.
+        // If members have separate logs, only the one that may have a batch can tell its outcome. So the
+        // retries go there until the batch expires.
         let must_stay = !self.may_retry_elsewhere && self.route.has_sent();
         let is_unresponsive = has_expired && !self.may_retry_elsewhere;
         if must_stay && is_silent {

@@ -23,6 +23,7 @@ pub struct Remotes {
     clients: SortedMap<GroupId, (Arc<Group>, Remote)>,
     /// The clients with outstanding batches.
     busy: SortedSet<GroupId>,
+    /// The clients that the next `settle` must visit.
     touched: Vec<GroupId>,
     deadlines: Deadlines,
     answers: Vec<Answer>,
@@ -30,7 +31,7 @@ pub struct Remotes {
 }
 
 impl Remotes {
-    /// `node` is the origin of this node or native client.
+    /// `node` identifies this node or native client, and its incarnation.
     pub fn new(node: Origin) -> Remotes {
         Remotes {
             // Both transports use request stream 0, and a group has its client on only one shard.
@@ -44,7 +45,8 @@ impl Remotes {
         }
     }
 
-    /// The client of `group`, which the next `settle` covers. `keys` are this node's signing keys.
+    /// The client of `group`, created if needed. The next `settle` visits it. `keys` are this node's signing
+    /// keys.
     pub fn client(&mut self, group: &Arc<Group>, keys: &[SigningKey]) -> &mut Remote {
         self.touched.push(group.id);
         let origin = self.origin;
@@ -110,7 +112,8 @@ impl Remotes {
         }
     }
 
-    /// Ends a turn. `replica` finds this node's replica of a group.
+    /// Runs the clients that have had input or whose deadline is due, and adds their messages and answers to
+    /// `effects`. `replica` finds this node's replica of a group.
     pub fn settle<'a, E: ProtocolExt + 'a>(
         &mut self,
         now: Instant,
@@ -123,8 +126,8 @@ impl Remotes {
         self.touched.dedup();
         for id in self.touched.drain(..) {
             let Some((group, remote)) = self.clients.get_mut(&id) else { continue };
-            // The members would mistake this client's request for certificates for one from the local
-            // replica, so the client gets them from that replica.
+            // If this node also has a replica, the members would mistake this client's request for epoch
+            // certificates for one from that replica. So the client gets them from the local replica.
             let replica = replica(id);
             if let (Some(replica), Transport::Voting(core)) = (replica, &mut remote.transport)
                 && core.lineage().latest().epoch < replica.epoch().0

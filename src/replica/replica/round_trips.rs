@@ -13,7 +13,7 @@ const SENT_MAX: usize = 4096;
 /// The round trips of one leader.
 pub(super) struct Trips {
     /// When each slot's append was sent. Invariant: slots are increasing.
-    left: VecDeque<(Slot, Instant)>,
+    sent: VecDeque<(Slot, Instant)>,
     /// Each follower's match index at the last observation.
     matched: Vec<(NodeId, Slot)>,
     pub nanos: Histogram<u64>,
@@ -21,23 +21,23 @@ pub(super) struct Trips {
 
 impl Trips {
     pub fn new() -> Trips {
-        Trips { left: VecDeque::new(), matched: Vec::new(), nanos: timings::unallocated() }
+        Trips { sent: VecDeque::new(), matched: Vec::new(), nanos: timings::unallocated() }
     }
     /// Records that the append of `slot` was sent.
     pub fn record_sent(&mut self, slot: Slot, now: Instant) {
-        assert!(self.left.back().is_none_or(|(last, _)| *last < slot), "slots rise");
-        if self.left.len() == SENT_MAX {
-            self.left.pop_front();
+        assert!(self.sent.back().is_none_or(|(last, _)| *last < slot), "slots rise");
+        if self.sent.len() == SENT_MAX {
+            self.sent.pop_front();
         }
-        self.left.push_back((slot, now));
+        self.sent.push_back((slot, now));
     }
     /// Whether no acknowledgement is outstanding.
     pub fn is_empty(&self) -> bool {
-        self.left.is_empty()
+        self.sent.is_empty()
     }
     /// Called when leadership ends.
     pub fn clear(&mut self) {
-        self.left.clear();
+        self.sent.clear();
         self.matched.clear();
     }
     /// Takes the followers' match indexes. Each follower that has advanced yields one sample, for the newest
@@ -56,15 +56,15 @@ impl Trips {
             if slot <= before {
                 continue;
             }
-            let arrived = self.left.partition_point(|(left, _)| *left <= slot);
-            if let Some((left, at)) = arrived.checked_sub(1).map(|newest| self.left[newest])
-                && before < left
+            let arrived = self.sent.partition_point(|(sent, _)| *sent <= slot);
+            if let Some((sent, at)) = arrived.checked_sub(1).map(|newest| self.sent[newest])
+                && before < sent
             {
                 timings::record(&mut self.nanos, now.since(at));
             }
         }
-        while self.left.front().is_some_and(|(slot, _)| all.is_none_or(|least| *slot <= least)) {
-            self.left.pop_front();
+        while self.sent.front().is_some_and(|(slot, _)| all.is_none_or(|least| *slot <= least)) {
+            self.sent.pop_front();
         }
     }
 }
@@ -93,6 +93,6 @@ mod tests {
             trips.record_sent(Slot(slot), Instant(slot));
             trips.observe(Instant(slot), [(NodeId(2), Slot(slot)), (NodeId(3), Slot::ZERO)].into_iter());
         }
-        assert_eq!((trips.left.len(), trips.nanos.len()), (SENT_MAX, 3 * SENT_MAX as u64));
+        assert_eq!((trips.sent.len(), trips.nanos.len()), (SENT_MAX, 3 * SENT_MAX as u64));
     }
 }

@@ -1,9 +1,13 @@
 //! [`Route`]: sends the batches of this node's clients to the leader, and tracks whether each may have been appended.
 //!
 //! A batch is outstanding from its submission until this node sees it take effect or gives up on it. It is
-//! resent after a change of leader, a loss on the link, or a timeout. The rule of `wire::sequence` makes
-//! duplicates harmless and preserves the order. Failures must be accurate: a batch that was certainly never
-//! appended fails with a retryable error, and one that may have been appended is *indeterminate*.
+//! resent after a change of leader, a loss on the link, or a timeout. Duplicates are harmless, and the order
+//! is preserved: batches have sequence numbers within their *origin*, the front end that submits them, and
+//! one takes effect only after all earlier ones that the origin still waits for (`wire::sequence`). A
+//! congestion *window* limits the batches in flight.
+//!
+//! Failures must be accurate: a batch that was certainly never appended fails with a retryable error, and one
+//! that may have been appended is *indeterminate*.
 //!
 //! While a crash-tolerant leader commits batches only after their time limit, a timeout causes no retry,
 //! because the copies would prolong its backlog.
@@ -48,12 +52,14 @@ impl Default for Options {
     }
 }
 
-/// The difference between the sequence numbers of a batch's attempts under [`Canary::ForwardRenumbered`].
+/// The difference between the sequence numbers of a batch's attempts under [`Canary::ForwardRenumbered`], a
+/// deliberate bug that tests must detect.
 const RENUMBERED: u64 = 1 << 32;
 
 struct Pending {
     sequence: u64,
     body: Body,
+    /// The most that the batch can add to the store.
     growth: u64,
     submitted: Instant,
     /// When the batch's time limits began. Waiting for the window does not count while the group makes
@@ -77,7 +83,8 @@ impl Pending {
     fn certainly_not_appended(&self) -> bool {
         !self.may_be_appended && self.sent.is_none()
     }
-    /// The sequence number of an attempt. It never changes, or duplicates could not be detected.
+    /// The sequence number of an attempt. Except under the canary it never changes, or duplicates could not
+    /// be detected.
     fn number(&self) -> u64 {
         let again = u64::from(self.attempts.saturating_sub(1)) * RENUMBERED;
         if canary::on(Canary::ForwardRenumbered) { self.sequence + again } else { self.sequence }
@@ -273,7 +280,7 @@ impl Route {
 
     /// Records that replicas other than the leader have seen this batch, so it may be ordered even if a
     /// leader refuses it.
-    pub fn loosen(&mut self, sequence: u64) {
+    pub fn mark_may_be_appended(&mut self, sequence: u64) {
         if let Ok(index) = self.outstanding.binary_search_by_key(&sequence, |p| p.sequence) {
             self.outstanding[index].may_be_appended = true;
         }
@@ -352,8 +359,9 @@ impl Route {
         }
     }
 
-    /// Resends all batches if the oldest was skipped because of one that has been given up. Otherwise each
-    /// new batch would wait for a skipped one.
+    /// Resends all batches if the oldest was committed without effect because it waited for a batch that has
+    /// since been given up. The copies carry a higher `min_pending`. Otherwise each new batch would wait for
+    /// the skipped one.
     fn repeat_skipped(&mut self) {
         let is_stuck =
             |p: &Pending| p.skipped && classify(self.applied, p.sequence, p.min_pending) == Verdict::Gap;
@@ -446,8 +454,9 @@ impl Route {
         due.chain(self.retry_at()).chain(waits.then_some(self.pause_until)).min()
     }
 
-    /// Removes a failed batch. Later batches would wait for it, so they are resent unless the leader has it.
-    /// Resending them after every timeout would fill a slow leader's log faster than it drains.
+    /// Removes a failed batch. Later batches would wait for it, so they are resent, unless it is still in
+    /// flight to the leader. Resending them after every timeout would fill a slow leader's log faster than it
+    /// drains.
     fn give_up(&mut self, index: usize) {
         let gone = self.outstanding.remove(index).expect("the caller found it");
         self.bytes -= gone.body.len();

@@ -20,15 +20,17 @@ use std::time::Duration;
 #[derive(Default)]
 pub(super) struct RoutedReads {
     senders: SortedMap<NodeId, Sender>,
+    /// Whether any sender has a waiting read.
     is_waiting: bool,
 }
 
 #[derive(Default)]
 struct Sender {
-    /// The sender's incarnation. `sequence` is its newest batch that has certainly taken effect.
+    /// The sender's incarnation.
     boot: u64,
+    /// The sequence number of its newest batch that has certainly taken effect.
     sequence: u64,
-    /// The slots of the batches up to `sequence`, until they are applied.
+    /// The batches up to `sequence` that are not applied yet, each as a sequence number and a slot.
     unapplied: VecDeque<(u64, Slot)>,
     /// At most [`WINDOW`], as at the sender.
     reads: VecDeque<Waiting>,
@@ -37,7 +39,9 @@ struct Sender {
 struct Waiting {
     origin: Origin,
     id: u64,
+    /// The sequence number of the sender's batch that must be applied first.
     after: u64,
+    /// The staleness bound. `None` for a local read.
     bound: Option<Duration>,
     /// The earliest time of a read-index request that satisfies the staleness bound. It must be computed from
     /// a clock reading after the read arrived.
@@ -54,7 +58,8 @@ impl Sender {
 }
 
 impl<E: ProtocolExt> GroupReplica<E> {
-    /// Follows the committed batches of non-members. After a snapshot it knows less than the store, which only makes reads wait.
+    /// Records a committed batch of a non-member. The batches within a loaded snapshot are not recorded,
+    /// which only makes reads wait longer.
     #[inline]
     pub(super) fn note_client_entry(&mut self, entry: &Entry) {
         if !is_client(entry.origin.node) || !self.era.is_open() {
@@ -93,7 +98,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
             self.modes.stale.refresh(now, bound / 2);
         }
         let reads = &mut self.routed.senders.entry(node).or_default().reads;
-        // The sender has given up the reads that wait for another incarnation.
+        // The sender has restarted, and so has given up the reads of its earlier incarnation.
         reads.retain(|read| read.origin.boot == boot);
         if reads.len() == WINDOW {
             reads.pop_front();

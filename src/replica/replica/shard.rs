@@ -1,10 +1,13 @@
-//! [`Shard`] drives the replicas of many consensus groups on one thread. They share one outbox, one write-ahead log and one *gate*, which
-//! holds back each message until the log records that it depends on are durable.
+//! [`Shard`] drives the replicas of many consensus groups on one thread. They share one outbox, one
+//! write-ahead log and one *gate*, which holds back each message until the log records that it depends on are
+//! durable. Each record has an increasing number, its *ticket*.
 //!
-//! A shard does no I/O, so the same type runs in production, fed by ring buffers, and in the simulator, fed by its queues. In each *turn*,
-//! the driver passes in any number of inputs and then calls [`Shard::settle`] once, which returns the turn's [`Effects`].
+//! A shard does no I/O, so the same type runs in production, fed by ring buffers, and in the simulator, fed
+//! by its queues. In each *turn*, the driver passes in any number of inputs and then calls [`Shard::settle`]
+//! once, which returns the turn's [`Effects`].
 //!
-//! One group's replica is a [`GroupReplica`]. It holds the consensus core, and the queues of this node's writes and reads for that group.
+//! One group's replica is a [`GroupReplica`]. It holds the consensus core, and the queues of this node's
+//! writes and reads for that group. An idle group may *quiesce*: it stops its timers and heartbeats.
 
 pub(super) mod contention;
 mod delivery;
@@ -81,7 +84,8 @@ pub struct Effects {
     pub fetches: Vec<LogFetch>,
     /// Requests to the snapshot manager.
     pub keeps: Vec<Keep>,
-    /// Answers for this node's clients. Here and in `keeps`, selectors (`wire::grouped`) enclose the values of groups other than group 1.
+    /// Answers for this node's clients. Here and in `keeps`, a *selector* value (`wire::grouped`) says which
+    /// group the following values belong to. The default is group 1.
     pub answers: Vec<Answer>,
     /// Protocol violations by peers.
     pub faults: Vec<Fault>,
@@ -106,7 +110,8 @@ pub struct Shard<E> {
     connected: Option<NodeSet>,
     /// The groups that were not quiescent when they were last settled.
     awake: SortedSet<GroupId>,
-    /// The awake groups that may be waiting for a write. Only they get `Input::Durable`, so a sync does not cost a step of every group.
+    /// The groups that are not quiescent and may be waiting for a write. Only they get `Input::Durable`, so a
+    /// sync does not cost a step of every group.
     writing: SortedSet<GroupId>,
     /// The ticket up to which all records are durable.
     durable: Ticket,
@@ -116,7 +121,7 @@ pub struct Shard<E> {
     pub(super) past_timings: Timings,
     /// The time of a majority of the nodes, while this node's clock disagrees with it.
     pub(super) majority_time: Option<Stamp>,
-    /// See `Monitor::ceiling`.
+    /// A time that the clocks of a majority have not passed, while they are known.
     pub(super) clock_ceiling: Option<Stamp>,
     pub(super) read_policy: ReadPolicy,
     deadlines: Deadlines,
@@ -146,7 +151,8 @@ pub struct Shard<E> {
     yield_again_at: Instant,
     /// The groups whose files are damaged. They stay suspended across a change of era.
     suspended: SortedSet<GroupId>,
-    /// The number of the last marker entry that this shard has sent.
+    /// The number of the last marker that this shard has sent. A marker is an entry without commands, for a
+    /// compaction or to advance the log's time.
     markers: u64,
 }
 
@@ -276,8 +282,9 @@ impl<E: ProtocolExt> Shard<E> {
         }
         has_changed
     }
-    /// Allows lease reads, given that the rates of the nodes' clocks differ by at most `drift_percent`. Staleness bounds allow for the same
-    /// drift. Call it before the first input, in every run of a node that has ever called it.
+    /// Allows lease reads, given that the rates of the nodes' clocks differ by at most `drift_percent`.
+    /// Staleness bounds allow for the same drift. Call it before the first input. A node that has called it
+    /// once must do so after every restart, to keep the promises that it may have made before.
     pub fn allow_leases(&mut self, now: Instant, drift_percent: u8) {
         assert!(drift_percent < 100);
         self.read_policy.promises_since = Some(now);
@@ -297,7 +304,7 @@ impl<E: ProtocolExt> Shard<E> {
             self.touched.push(GROUP_ONE);
         }
     }
-    /// The origin of this shard's batches.
+    /// The origin with which this shard labels its batches: node, front end and incarnation.
     pub(super) fn origin(&self) -> Origin {
         Origin { node: self.options.me, lane: self.options.lane, boot: self.options.boot }
     }
@@ -395,7 +402,9 @@ impl<E: ProtocolExt> Shard<E> {
         }
         match request {
             Demand::Group(_) => unreachable!("the caller removes selectors"),
-            // This node could not log and apply the write, so it could never answer it. And PBFT does not tell its primary what a batch adds.
+            // If the disk is full, this node could not log and apply the write, so it could never answer it.
+            // The check cannot be left to the leader, because PBFT does not tell its primary how much a batch
+            // adds.
             Demand::Write { sequence, ref body, growth, .. }
                 if is_low || replica.lacks_space_for(self.log_space, growth, body.bytes()) =>
             {
@@ -582,7 +591,8 @@ impl<E: ProtocolExt> Shard<E> {
     pub fn settle(&mut self, now: Instant, clock: Stamp, effects: &mut Effects) {
         self.settle_with(now, clock, &mut || (now, Instant::ZERO), effects);
     }
-    /// Like `settle`, for a driver whose `now` may be older than the turn's inputs.
+    /// Like `settle`, for a driver whose `now` may be older than the turn's inputs. `fresh` reads the clock
+    /// again, for leases and staleness bounds.
     pub(super) fn settle_with(
         &mut self,
         now: Instant,
@@ -669,6 +679,8 @@ impl<E: ProtocolExt> Shard<E> {
         }
     }
 
+    /// Ends the turn for one group: dispatches its batches, requests read indexes, lets the core produce its
+    /// output, delivers commits and reads, and updates the group's deadline.
     fn settle_group(
         &mut self,
         now: Instant,

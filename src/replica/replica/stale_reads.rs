@@ -1,4 +1,4 @@
-//! [`StaleReads`]: the bounded, local and degrading reads of one group.
+//! [`StaleReads`]: the reads of one group that may be stale. A *bounded* read has a limit on its staleness, and a *local* read has none. A *degrading* read is linearizable if possible, and otherwise bounded.
 //!
 //! A read index that was requested at time t covers every write that was acknowledged before t. So a replica
 //! that has committed up to that index is at most `now - t` stale, measured on its own monotonic clock alone.
@@ -33,8 +33,8 @@ struct Waiting {
     bound: Option<Duration>,
     /// The earliest time of a read-index request that satisfies the bound. Set by `note_clock`.
     since: Instant,
-    /// For a degrading read, the newest round that was requested before it arrived. The index of any later
-    /// round makes it linearizable.
+    /// For a degrading read, the number of the newest read-index request (*round*) from before it arrived.
+    /// The index of any later round makes it linearizable.
     after_round: Option<u64>,
     /// Whether this is a degrading read that has not fallen back.
     is_strict: bool,
@@ -112,8 +112,8 @@ impl StaleReads {
         bound: Duration,
         may_read: bool,
     ) {
-        // An old request with no recent successor may have been lost in a network split that has since
-        // healed.
+        // The group counts as stalled only if a recent request is unanswered too. An old request alone may
+        // have been lost in a network split that has since healed.
         let is_stalled = self.requests.front().zip(self.requests.back()).is_some_and(|(oldest, newest)| {
             self.strict_timeout() <= now.since(oldest.asked) && now.since(newest.asked) < self.options.wait
         });
@@ -220,7 +220,8 @@ impl StaleReads {
             (self.confirmed, self.confirmed_round) = (Some((asked, slot)), round);
             self.requests.pop_front();
         }
-        // A new leader may have truncated the log. A replica that has committed nothing may have just joined.
+        // Local reads may begin once the log from before the restart is committed, or what a new leader has
+        // left of it. A replica that has committed nothing may have just joined, and must wait too.
         if self.recovered.is_none()
             && (self.confirmed.is_some() || (Slot::ZERO < commit && self.logged.min(last()) <= commit))
         {

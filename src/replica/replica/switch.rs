@@ -55,7 +55,8 @@ pub(super) struct Agreement {
 }
 
 impl Agreement {
-    /// See `Class::switch_quorum` and `Class::switch_faulty`.
+    /// `quorum` members must have stopped before any is ready, and up to `faulty` members may be Byzantine
+    /// (`Class::switch_quorum` and `Class::switch_faulty`).
     pub fn new(me: NodeId, members: NodeSet, quorum: usize, faulty: usize) -> Agreement {
         Agreement { me, members, quorum, faulty, reached: Default::default(), quorum_at: None, grace: GRACE }
     }
@@ -84,7 +85,8 @@ impl Agreement {
             let is_missed = |node| !stopped.contains(node) && (node == self.me || linked.contains(node));
             self.grace <= now.since(since) || !self.members.iter().any(is_missed)
         };
-        // Without Byzantine members, one replica that has left is enough to make all others follow.
+        // Readiness need not be logged without Byzantine members, because one replica that has left is then
+        // enough to make all others follow.
         if (has_waited || self.faulty < self.at(Stage::Ready).len()) && (self.faulty == 0 || log_ready()) {
             self.report(self.me, Stage::Ready);
         }

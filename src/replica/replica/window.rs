@@ -16,6 +16,7 @@ const FIRST_BYTES_PER_MS: usize = 40 << 10;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Window {
+    /// The limit on the bytes in flight.
     bytes: usize,
     batches_max: usize,
     /// The queueing delay that is allowed. A long path gets up to three times as much.

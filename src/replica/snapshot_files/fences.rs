@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy)]
 pub enum Mark {
-    /// `GROUP.fence`: the replica was fenced when it had applied the slot.
+    /// `GROUP.fence`: the replica was *fenced*, that is, stopped from serving because it had failed a check,
+    /// when it had applied the slot.
     Fence,
     /// `GROUP.copy`: the replica has installed a peer's snapshot of the slot, and no comparison has confirmed
     /// its state since.

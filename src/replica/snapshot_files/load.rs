@@ -199,7 +199,8 @@ pub fn load_newest(
             Err(why) => passed_over.push(PassedOver { slot: candidate.slot, path, why }),
         }
     }
-    // A peer that fetches the previous snapshot verifies its ranges, so only its slot is needed here.
+    // Also find the previous snapshot if it is to be kept. Its content is not verified here, because a peer
+    // that fetches it verifies each range.
     let previous = found.filter(|_| keeps_previous && !loaded.is_empty()).find_map(|candidate| {
         let mut file = snapshots.open(&candidate.path).ok()?;
         let mut chunk = vec![0; READ_BYTES];
@@ -223,8 +224,8 @@ fn beginning(file: &mut dyn Read, chunk: &mut [u8]) -> Result<(SnapshotId, usize
     Ok((id.map_err(|flaw| format!("{flaw}, while reading bytes 0 to {length}"))?, length))
 }
 
-/// Retains the long values of a snapshot that is not loaded, whose first `length` bytes are in `chunk`.
-/// Returns false if a value is missing.
+/// Keeps the long values that a snapshot refers to from being collected, although the snapshot is not loaded.
+/// Its first `length` bytes are in `chunk`. Returns false if a value is missing.
 fn hold_values(
     file: &mut dyn Read,
     (mut chunk, mut length): (Vec<u8>, usize),

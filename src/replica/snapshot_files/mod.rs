@@ -1,5 +1,8 @@
 //! The names of snapshot files, and listing and cleaning up their directory. All calls block, and are meant
 //! for startup.
+//!
+//! A *delta* is a snapshot that needs older ones, its *bases*. A *certified state* is a snapshot that a
+//! replica of a Byzantine-tolerant group fetches from peers in ranges, and checks against a signed digest.
 
 pub mod fences;
 pub mod format;
@@ -17,7 +20,7 @@ const SUFFIX: &str = ".qs";
 /// The suffix of files that are being written. After a crash they are useless, except for a partly received
 /// certified state.
 pub(crate) const TEMPORARY: &str = ".tmp";
-/// The name part of a certified state that is being received.
+/// Marks the temporary file of a certified state that is being received.
 pub(crate) const GATHERED: &str = "gathered";
 /// For [`sweep_all`]: the group was dropped, so none of its files is needed.
 pub const KEEP_NONE: Slot = Slot(u64::MAX);
@@ -33,8 +36,8 @@ pub(crate) fn temporary_path_of(directory: &Path, group: GroupId, slot: Slot, wh
     directory.join(format!("snapshot-{group}-{slot}{SUFFIX}.{what}{TEMPORARY}"))
 }
 
-/// The path that keeps a partly received certified state after a restart, or once another state is wanted.
-/// The next transfer reuses its matching ranges.
+/// The path of the *leftover*: a partly received certified state that is kept after a restart, or once
+/// another state is wanted. The next transfer reuses its matching ranges.
 pub(crate) fn left_path(directory: &Path, group: GroupId) -> PathBuf {
     extra_path(directory, "left", group)
 }
@@ -98,7 +101,8 @@ pub(crate) fn sweep_all(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>
         if parse_left(name).filter(is_live).is_some() {
             continue;
         }
-        // If a leftover file already exists, this one has nothing yet that was not copied from it.
+        // An interrupted transfer becomes the leftover. If a leftover already exists, this file holds nothing
+        // yet that was not copied from it, and is removed.
         let left = parse_gathered(name).filter(is_live).map(|group| left_path(directory, group));
         if let Some(left) = left.filter(|left| !fs::exists(left)) {
             fs::rename(&path, &left)?;

@@ -1,8 +1,8 @@
-//! Fetches the bodies of damaged log records from peers, and serves them to peers. A suspended replica serves
-//! them too.
+//! Fetches the bodies of damaged log records from peers, and serves them to peers. A replica that is itself
+//! suspended for damage serves them too.
 //!
-//! A body is identified only by its digest, so it may come from another slot or era, or from a record that
-//! its log no longer needs.
+//! A body is identified only by its digest, so it may come from another slot, from the log of another
+//! protocol, or from a record that its log no longer needs. The requests begin with their kind:
 //!
 //! ```text
 //!  7 · request u64 · digest 32...             finds bodies; the response has a byte for each, which is 1 if it was found
@@ -25,9 +25,11 @@ const DIGESTS_MAX: usize = 1024;
 /// The number of bodies that are fetched concurrently.
 const WINDOW: usize = 4;
 const SEARCHES_MAX: usize = 16;
-/// A search reads the whole mirror, so a request that is repeated within this time gets the same response.
+/// A search reads the whole *mirror*, the second copy of the log without the bodies of its entries. So a
+/// request that is repeated within this time gets the same response.
 const SEARCH_LIFETIME: Duration = Duration::from_secs(5);
 
+/// The result of one `FIND_REQUEST`: where the bodies are in the local log.
 pub(super) struct Search {
     /// The group, and the digest of the request.
     of: (GroupId, Digest),

@@ -1,4 +1,9 @@
-//! The snapshot manager's part in a compaction (`groups::compaction`).
+//! The snapshot manager's part in a compaction, which erases deleted data from the node's files
+//! (`groups::compaction`).
+//!
+//! A group is *purged* once its state has no remains of deleted data, and *saved* once all its snapshots are
+//! newer than that. When all groups are saved, the manager collects the segments of long values, and removes
+//! the older files.
 
 use super::Core;
 use super::values::{COLLECTED_BYTES, Segments};
@@ -45,6 +50,8 @@ impl Core {
         });
     }
 
+    /// Takes the steps of compaction `number` that are possible now. It is called again until `collected` is
+    /// set.
     async fn continue_compaction(&self, directory: &Directory, number: u64) -> io::Result<()> {
         let (compaction, groups) = (directory.compaction(), directory.latest());
         let shared = compaction.shard(self.shard);
@@ -132,7 +139,8 @@ impl Core {
             return Ok(());
         }
         let (_turn, from) = (self.publishing.acquire_permit(1).await?, Slot(steps.clean_from.get()));
-        // A store that uses stubs decides by itself that its next snapshot is full.
+        // Make the next snapshot a full one, because a delta would still need files from before the purge. A
+        // store whose snapshots refer to values on disk (stubs) decides that by itself.
         if let Some(newest) = self.newest(group.id).filter(|it| it.parts.iter().any(|part| part.slot < from))
         {
             newest.baseline.borrow_mut().take_if(|baseline| !baseline.uses_stubs());

@@ -1,6 +1,10 @@
-//! State transfer by ranges, for a state whose digest a quorum has certified. Ranges that the newest local
-//! snapshot has are copied, and the rest are fetched from peers. Each range is verified before it is written,
-//! so the file is not read back. This module also serves ranges of local snapshots to peers.
+//! State transfer by ranges, for a state whose digest a quorum has certified. A *range* is one bucket of the
+//! store's hash table, as a run of bytes in a snapshot. The *manifest* lists the digests of all ranges and
+//! hashes to the state's digest, so each range can be verified on its own.
+//!
+//! Ranges that the newest local snapshot has are copied, and the rest are fetched from peers. Each range is
+//! verified before it is written, so the file is not read back. This module also serves ranges of local
+//! snapshots to peers.
 //!
 //! If another state is wanted before this one is complete, or the node stops, the partial file is kept so
 //! that the next transfer can copy from it too. It is deleted after that, when a snapshot becomes durable, or
@@ -22,6 +26,7 @@ use std::rc::Rc;
 /// A partly received certified state.
 pub(super) struct Gathered {
     id: SnapshotId,
+    /// Verifies the chunks, and tracks which ranges are still missing.
     pub gathering: Gathering,
     /// Set once the manifest has arrived.
     pub writer: Option<Writer>,
@@ -42,22 +47,22 @@ impl Core {
         if id.slot <= self.newest_slot(id.group) {
             return self.load_again(id);
         }
-        if gathered.as_ref().is_none_or(|known| !known.gathering.is_of(id, certified.digest)) {
+        if gathered.as_ref().is_none_or(|partial| !partial.gathering.is_of(id, certified.digest)) {
             self.leave(gathered).await;
             *gathered = Some(self.begin_gathering(id, certified.digest));
         }
-        let Some(known) = gathered.as_mut() else { return };
+        let Some(partial) = gathered.as_mut() else { return };
         self.counts.of(id.group, |tally| tally.ranges_fetched_bytes += body.len() as u64);
-        match known.gathering.take(offset, total, body, &certified.ranges) {
+        match partial.gathering.take(offset, total, body, &certified.ranges) {
             ChunkOutcome::Nothing | ChunkOutcome::Part => {}
             ChunkOutcome::Again(next) => self.ask_again(id, next).await,
             ChunkOutcome::Poisoned(why) => self.poisoned(id, &why).await,
             ChunkOutcome::Manifest(preamble) => {
-                let begun = self.begin_file(known, &preamble).await;
-                self.go_on(begun, gathered).await;
+                let file_started = self.begin_file(partial, &preamble).await;
+                self.go_on(file_started, gathered).await;
             }
             ChunkOutcome::Ranges(bytes, then) => {
-                let written = self.write_ranges(known, &bytes).await;
+                let written = self.write_ranges(partial, &bytes).await;
                 match (written, then) {
                     (Ok(()), ResponseState::Part) => {}
                     (Ok(()), ResponseState::Poisoned(why)) => self.poisoned(id, why).await,
@@ -73,6 +78,7 @@ impl Core {
         Gathered { id, gathering: Gathering::new(id, digest, options), writer: None }
     }
 
+    /// Reports that a peer has sent data that fails verification.
     async fn poisoned(&self, id: SnapshotId, why: &str) {
         self.failed(id, why);
         self.tell(Kept::Poisoned { id }).await;
@@ -80,16 +86,16 @@ impl Core {
 
     /// Creates the file, and copies the matching ranges from the newest local snapshot and from an earlier
     /// partial transfer.
-    async fn begin_file(&self, known: &mut Gathered, preamble: &[u8]) -> Result<(), String> {
-        let id = known.id;
+    async fn begin_file(&self, partial: &mut Gathered, preamble: &[u8]) -> Result<(), String> {
+        let id = partial.id;
         let created = Writer::create(&self.options.directory, id, GATHERED, None).await;
-        known.writer = Some(created.map_err(|error| error.to_string())?);
-        self.write_ranges(known, preamble).await?;
+        partial.writer = Some(created.map_err(|error| error.to_string())?);
+        self.write_ranges(partial, preamble).await?;
         let newest =
             self.snapshot_sets.borrow_mut().get_mut(&id.group).and_then(|set| set.ask(None, env::now()));
         if let Some(volume) = newest {
             match volume.index(&self.read_pace).await {
-                Ok(index) => self.copy_matching_ranges(known, &volume, &index).await?,
+                Ok(index) => self.copy_matching_ranges(partial, &volume, &index).await?,
                 // Ranges that cannot be read locally are fetched from peers.
                 Err(error) => self.disk_error(id.group, "reading the local snapshot", &error),
             }
@@ -98,55 +104,58 @@ impl Core {
         if let Ok((file, bytes)) = open(&left).await {
             let volume = Volume::new(id, bytes, left, file);
             if let Ok(index) = volume.index_of_part(&self.read_pace).await {
-                self.copy_matching_ranges(known, &volume, &index).await?;
+                self.copy_matching_ranges(partial, &volume, &index).await?;
             }
             self.remove_left(id.group).await;
         }
         Ok(())
     }
 
+    /// Copies the missing ranges that the local file `volume` has, verifying each. `index` gives their
+    /// positions in that file.
     pub(super) async fn copy_matching_ranges(
         &self,
-        known: &mut Gathered,
+        partial: &mut Gathered,
         volume: &Volume,
         index: &Index,
     ) -> Result<(), String> {
-        for number in known.gathering.had(index) {
+        for number in partial.gathering.had(index) {
             env::yield_if_needed().await;
             let Ok(range) = volume.range(index, number).await else { continue };
             self.read_pace.spend(range.len()).await;
-            if known.gathering.adopt(number, &range) {
-                self.counts.of(known.id.group, |tally| tally.ranges_had_bytes += range.len() as u64);
-                self.write_ranges(known, &range).await?;
+            if partial.gathering.adopt(number, &range) {
+                self.counts.of(partial.id.group, |tally| tally.ranges_had_bytes += range.len() as u64);
+                self.write_ranges(partial, &range).await?;
             }
         }
         Ok(())
     }
 
-    pub(super) async fn write_ranges(&self, known: &mut Gathered, bytes: &[u8]) -> Result<(), String> {
-        let Some(writer) = &mut known.writer else { return Ok(()) };
+    pub(super) async fn write_ranges(&self, partial: &mut Gathered, bytes: &[u8]) -> Result<(), String> {
+        let Some(writer) = &mut partial.writer else { return Ok(()) };
         if self.options.received_bytes_max < writer.len() + bytes.len() as u64 {
             return Err(format!("the transferred state exceeds {} bytes", self.options.received_bytes_max));
         }
         writer.append(bytes, &self.write_pace).await.map_err(|error| error.to_string())
     }
 
-    /// Requests the missing ranges, or finishes the transfer.
+    /// Requests the missing ranges, or finishes the transfer if none is missing. `written` is the result of
+    /// the preceding write, and an error abandons the transfer.
     async fn go_on(self: &Rc<Self>, written: Result<(), String>, gathered: &mut Option<Gathered>) {
-        let Some(known) = gathered.as_mut() else { return };
-        let id = known.id;
+        let Some(partial) = gathered.as_mut() else { return };
+        let id = partial.id;
         let next = match written {
-            Ok(()) => known.gathering.go_on().map_err(|damage| damage.to_string()),
+            Ok(()) => partial.gathering.go_on().map_err(|damage| damage.to_string()),
             Err(why) => Err(why),
         };
         let failure = match next {
             Ok(Next::Wanted(ranges)) => return self.tell(Kept::Wanted { id, ranges }).await,
-            Ok(Next::Whole(trailer)) => self.write_ranges(known, &trailer).await.err(),
+            Ok(Next::Whole(trailer)) => self.write_ranges(partial, &trailer).await.err(),
             Err(why) => Some(why),
         };
         match failure {
             None => {
-                if let Some(writer) = gathered.take().and_then(|known| known.writer) {
+                if let Some(writer) = gathered.take().and_then(|partial| partial.writer) {
                     self.spawn_install(writer, false).await;
                 }
             }
@@ -160,7 +169,7 @@ impl Core {
 
     /// Keeps the partial file for reuse, because another state is wanted now.
     async fn leave(&self, gathered: &mut Option<Gathered>) {
-        let Some(writer) = gathered.take().and_then(|known| known.writer) else { return };
+        let Some(writer) = gathered.take().and_then(|partial| partial.writer) else { return };
         let group = writer.id.group;
         if let Err(error) = writer.leave(&left_path(&self.options.directory, group), &self.write_pace).await {
             self.disk_error(group, "saving a partial state transfer", &error);
@@ -183,7 +192,7 @@ impl Core {
 
     /// Abandons the transfer if a local snapshot is at least as new.
     pub(super) async fn tend_gathered(&self, gathered: &mut Option<Gathered>) {
-        if gathered.as_ref().is_some_and(|known| self.is_obsolete(known.id)) {
+        if gathered.as_ref().is_some_and(|partial| self.is_obsolete(partial.id)) {
             self.give_up(gathered).await;
         }
     }

@@ -1,4 +1,5 @@
-//! Tests of state transfer by ranges between two snapshot managers with real files.
+//! Tests of state transfer by ranges (the buckets of a snapshot) between two snapshot managers with real
+//! files.
 
 use super::tests::{OPTIONS, Plane, plane};
 use super::*;
@@ -40,8 +41,8 @@ fn keep(plane: &mut Plane, store: &mut Store) -> SnapshotId {
     id
 }
 
-/// Acts as the core: fetches from `source` the ranges that `taker` wants, until `taker` reports something
-/// else. `corrupt` may change a response.
+/// Acts as the protocol core: fetches from `source` the ranges that the receiving manager `taker` wants,
+/// until `taker` reports something else. `corrupt` may change a response.
 fn transfer(
     (source, taker): (&mut Plane, &mut Plane),
     (id, digest): (SnapshotId, Digest),
@@ -100,7 +101,7 @@ fn a_partial_transfer_is_reused_for_the_next_state_and_after_a_restart() {
         put(&mut store, keys, value);
         (keep(source, &mut store), store.digest())
     };
-    // The first 300 of 900 kB, then 300 more, each time of another state.
+    // Transfer the first 300 of 900 kB, then 300 more. The source's state changes before each step.
     let state = next(&mut source, 0..900, 1);
     begin((&mut source, &mut taker), state, 300_000);
     let state = next(&mut source, 0..1, 2);

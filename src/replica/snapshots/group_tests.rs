@@ -1,4 +1,4 @@
-//! The snapshot manager with the groups of a shard.
+//! Tests of a snapshot manager that serves several groups of one shard.
 
 use super::tests::{Plane, checksummed, id, names, plane_of_groups};
 use super::*;

@@ -1,7 +1,8 @@
-//! Sorts the replica's requests by group, so that the transfers of one group, or a peer that floods it, cannot delay the others.
+//! Sorts the replica agent's requests to the snapshot manager (`Keep`) into one inbox per group, so that the
+//! transfers of one group, or a peer that floods it, cannot delay the others.
 //!
-//! A group with requests has a task that processes them in order. The tasks take turns request by request, and each has at most one
-//! operation under the rate limit, so they share it evenly.
+//! A group with requests has a task that processes them in order. The tasks take turns request by request,
+//! and each has at most one operation under the rate limit, so they share it evenly.
 
 use super::Core;
 use super::gather::Gathered;
@@ -35,7 +36,9 @@ const TEND_EVERY: Duration = Duration::from_millis(200);
 /// A group's unfinished incoming transfers.
 #[derive(Default)]
 struct Transfers {
+    /// A whole snapshot that a leader is sending.
     staged: Option<Staged>,
+    /// A certified state that is being fetched range by range.
     gathered: Option<Gathered>,
 }
 
@@ -127,6 +130,8 @@ impl Core {
         }
     }
 
+    /// Adds a request to its group's inbox, and starts the group's task unless it is running. `selected` is
+    /// the group that the ring currently addresses, for requests that name none.
     async fn sort(self: &Rc<Self>, selected: GroupId, request: Keep) {
         let group = match request {
             Keep::PeerChunk { id, .. } | Keep::Range { id, .. } => id.group,
@@ -167,6 +172,7 @@ impl Core {
         self.inboxes.release(group, transfers);
     }
 
+    /// Carries out one request.
     async fn take(self: &Rc<Self>, group: GroupId, request: Keep, transfers: &mut Transfers) {
         match request {
             Keep::Group(_) | Keep::Begin(_) | Keep::Export(_) | Keep::Chunk(_) | Keep::End => {

@@ -1,5 +1,5 @@
-//! Receives a leader's snapshot: stages it chunk by chunk, verifies it from disk, gives it its final name,
-//! and loads it into the store.
+//! Receives a leader's snapshot: *stages* it (writes it chunk by chunk to a temporary file), verifies it from
+//! disk, gives it its final name, and loads it into the store.
 //!
 //! The replica acknowledges a chunk when it hands it over, so a chunk that does not reach the disk is
 //! requested again (`Kept::Rewound`). So is a whole snapshot that fails verification.
@@ -42,6 +42,7 @@ type Pending = (Vec<SnapshotId>, Rc<Semaphore>);
 /// The received snapshots that are complete and not yet with the store, and the requests to send one again.
 pub(super) struct Installs {
     pending: RefCell<SortedMap<GroupId, Pending>>,
+    /// One permit for each group that may verify or load a snapshot at a time.
     turns: Semaphore,
     /// Snapshots that have failed and will be requested again in a moment.
     retrying: RefCell<SortedMap<GroupId, SnapshotId>>,
@@ -96,7 +97,7 @@ impl Installs {
 pub(super) struct Staged {
     pub writer: Writer,
     /// When the last chunk arrived.
-    moved: Instant,
+    last_chunk_at: Instant,
 }
 
 impl Core {
@@ -129,7 +130,7 @@ impl Core {
             };
         }
         self.counts.of(id.group, |tally| tally.taken_bytes += body.len() as u64);
-        found.moved = env::now();
+        found.last_chunk_at = env::now();
         let outcome = self.append(&mut found.writer, total, body).await;
         if outcome == Ok(false) {
             return;
@@ -162,12 +163,12 @@ impl Core {
     /// Requests a stalled transfer again, or eventually abandons it.
     pub(super) async fn tend(&self, staged: &mut Option<Staged>) {
         let Some(found) = staged else { return };
-        let (id, next, still) = (found.writer.id, found.writer.len(), env::since(found.moved));
-        if GIVE_UP <= still {
+        let (id, next, idle_for) = (found.writer.id, found.writer.len(), env::since(found.last_chunk_at));
+        if GIVE_UP <= idle_for {
             if let Some(given_up) = staged.take() {
                 given_up.writer.discard().await;
             }
-        } else if STALL <= still {
+        } else if STALL <= idle_for {
             self.ask_again(id, next).await;
         }
     }
@@ -175,10 +176,10 @@ impl Core {
     /// Requests the bytes from offset `next` on, unless the same request was just sent.
     pub(super) async fn ask_again(&self, id: SnapshotId, next: u64) {
         let (now, asked) = (env::now(), self.installs.asked.borrow().get(&id.group).copied());
-        let is_echo = |(its, from, at): (SnapshotId, u64, Instant)| {
-            (its, from) == (id, next) && now.duration_since(at) < ASK_PAUSE
+        let is_repeat = |(asked_id, from, at): (SnapshotId, u64, Instant)| {
+            (asked_id, from) == (id, next) && now.duration_since(at) < ASK_PAUSE
         };
-        if !asked.is_some_and(is_echo) {
+        if !asked.is_some_and(is_repeat) {
             self.installs.asked.borrow_mut().insert(id.group, (id, next, now));
             self.tell(Kept::Rewound { id, next }).await;
         }
@@ -206,11 +207,13 @@ impl Core {
             self.snapshot_sets.borrow_mut().get_mut(&sent.group).and_then(|set| set.ask(None, env::now()));
         let Some(volume) = newest.filter(|_| self.installs.count(sent.group) == 0) else { return };
         self.spawn(sent, move |core| async move {
-            let brought = core.bring(&volume).await;
+            let brought = core.load_and_report(&volume).await;
             brought.inspect_err(|error| _ = core.lose(volume.id, error)).map_err(|error| error.to_string())
         });
     }
 
+    /// Starts a task that installs a completely received snapshot. With `needs_check`, the file is verified
+    /// first.
     pub(super) async fn spawn_install(self: &Rc<Self>, mut writer: Writer, needs_check: bool) {
         // Any number of groups may wait for their turn, so they do it with their file closed.
         let must_wait = INSTALLING_GROUPS_MAX <= self.installs.pending.borrow().len();
@@ -253,7 +256,8 @@ impl Core {
         outcome
     }
 
-    /// Begins to stage a snapshot, replacing any that was being staged.
+    /// Begins to stage a snapshot, replacing any that was being staged. Returns false if it is too large or
+    /// its file cannot be created.
     async fn stage(&self, id: SnapshotId, total: u64, staged: &mut Option<Staged>) -> bool {
         if let Some(before) = staged.take() {
             before.writer.discard().await;
@@ -264,7 +268,7 @@ impl Core {
             return false;
         }
         match Writer::create(&self.options.directory, id, "received", Some(total)).await {
-            Ok(writer) => *staged = Some(Staged { writer, moved: env::now() }),
+            Ok(writer) => *staged = Some(Staged { writer, last_chunk_at: env::now() }),
             Err(error) => self.failed(id, &error.to_string()),
         }
         staged.is_some()
@@ -286,14 +290,14 @@ impl Core {
         // `None` if a local snapshot has become durable meanwhile, in which case the store already has that
         // state.
         match self.publish(writer).await.map_err(|error| error.to_string())? {
-            Some(volume) => self.bring(&volume).await.map_err(|error| error.to_string()),
+            Some(volume) => self.load_and_report(&volume).await.map_err(|error| error.to_string()),
             None => Ok(()),
         }
     }
 
     /// Loads a durable snapshot into the store, and notifies the replica. On failure the store keeps its
     /// current state, because a load takes effect only at its end.
-    async fn bring(&self, volume: &Volume) -> std::io::Result<()> {
+    async fn load_and_report(&self, volume: &Volume) -> std::io::Result<()> {
         let meta = self.load(Load::Begin(volume.id), volume).await?;
         let (id, bytes) = (volume.id, volume.bytes);
         self.counts.of(id.group, |tally| tally.installed += 1);
@@ -322,14 +326,14 @@ impl Core {
     pub(super) async fn load(&self, begin: Load, volume: &Volume) -> io::Result<SnapshotMeta> {
         self.hand_over(volume.id.group, begin).await;
         // Only the part before the buckets is parsed here. The store validates the whole snapshot.
-        let (mut offset, mut begun, mut meta) = (0, Some(Inspection::of_any()), SnapshotMeta::default());
+        let (mut offset, mut inspection, mut meta) = (0, Some(Inspection::of_any()), SnapshotMeta::default());
         while offset < volume.len().await? {
             self.read_pace.spend(CHUNK_BYTES).await;
             let bytes = volume.read_chunk(offset, CHUNK_BYTES).await?;
-            if let Some(reading) = begun.as_mut().filter(|begun| begun.header().is_none()) {
+            if let Some(reading) = inspection.as_mut().filter(|inspection| inspection.header().is_none()) {
                 let is_readable = reading.feed(&bytes).is_ok();
                 meta = reading.snapshot_meta();
-                begun = begun.filter(|_| is_readable);
+                inspection = inspection.filter(|_| is_readable);
             }
             offset += bytes.len() as u64;
             self.hand_over(volume.id.group, Load::Chunk(bytes)).await;
@@ -338,6 +342,7 @@ impl Core {
         Ok(meta)
     }
 
+    /// Sends a message to the store, waiting until the ring has space.
     pub(super) async fn hand_over(&self, group: GroupId, load: Load) {
         let mut load = load;
         loop {
@@ -345,7 +350,8 @@ impl Core {
                 Ok(()) => return self.wake_data_plane(),
                 Err(back) => load = back,
             }
-            // A selector may have filled the ring.
+            // Even a failed push may have written the message that selects the group, so the store must be
+            // woken to drain the ring.
             self.wake_data_plane();
             env::sleep(FULL_PAUSE).await;
         }

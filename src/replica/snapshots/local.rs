@@ -1,5 +1,8 @@
 //! Writes the snapshots that this node's store produces. Snapshots of several groups arrive interleaved, and
 //! the store limits how many.
+//!
+//! An *export* is a temporary snapshot, for a request or a repair, that the protocol does not learn of. A
+//! *delta* is a snapshot that stores only the changes since the previous one, its *base*.
 
 use super::Core;
 use super::writer::Writer;
@@ -15,23 +18,24 @@ use std::io;
 use std::rc::Rc;
 
 /// A snapshot that is being written.
-struct Own {
+struct LocalSnapshot {
     writer: Writer,
     is_export: bool,
 }
 
 /// The snapshots being written. Chunks of a group without an entry here are ignored, because its snapshot
 /// failed or is obsolete.
-type Writers = SortedMap<GroupId, Own>;
+type Writers = SortedMap<GroupId, LocalSnapshot>;
 
 /// How far the store's ring is read ahead in search of newer snapshots.
 const AHEAD_VALUES_MAX: usize = 1024;
 const AHEAD_BYTES_MAX: usize = 4 << 20;
 
-/// What the store has sent and the manager has not processed.
+/// The messages that the store has sent and the snapshot manager has not processed.
 struct Backlog {
     ring: Consumer<Keep>,
     selection: Selection,
+    /// Messages that were taken from the ring early, in search of newer snapshots.
     ahead: VecDeque<(GroupId, Keep)>,
 }
 
@@ -40,7 +44,8 @@ impl Backlog {
         self.ahead.pop_front().or_else(|| self.selection.pop(&mut self.ring))
     }
 
-    /// Whether two newer snapshots of the group are waiting. A group keeps no more than that.
+    /// Whether two newer snapshots of the group are waiting. A group retains at most two, so `id` need not be
+    /// written.
     fn supersedes(&mut self, id: SnapshotId) -> bool {
         let size = |(_, keep): &(GroupId, Keep)| if let Keep::Chunk(bytes) = keep { bytes.len() } else { 0 };
         let mut bytes: usize = self.ahead.iter().map(size).sum();
@@ -111,7 +116,7 @@ impl Core {
             return;
         }
         match self.create(id, is_export).await {
-            Ok(writer) => drop(writers.insert(id.group, Own { writer, is_export })),
+            Ok(writer) => drop(writers.insert(id.group, LocalSnapshot { writer, is_export })),
             Err(error) => self.own_failed(id, &error),
         }
     }
@@ -135,7 +140,7 @@ impl Core {
     }
 
     async fn chunk(&self, group: GroupId, bytes: &[u8], writers: &mut Writers) {
-        let Some(Own { writer, .. }) = writers.get_mut(&group) else { return };
+        let Some(LocalSnapshot { writer, .. }) = writers.get_mut(&group) else { return };
         self.counts.of(group, |tally| tally.taken_bytes += bytes.len() as u64);
         if let Err(error) = writer.append(bytes, &self.write_pace).await {
             self.own_failed(writer.id, &error);
@@ -144,7 +149,7 @@ impl Core {
     }
 
     async fn end(self: &Rc<Self>, group: GroupId, writers: &mut Writers) {
-        let Some(Own { mut writer, is_export }) = writers.remove(&group) else { return };
+        let Some(LocalSnapshot { mut writer, is_export }) = writers.remove(&group) else { return };
         let (id, began) = (writer.id, writer.began);
         if let Err(error) = writer.complete(&self.write_pace).await {
             self.own_failed(id, &error);
@@ -174,7 +179,8 @@ impl Core {
 
     fn own_failed(&self, id: SnapshotId, error: &io::Error) {
         self.failed(id, &error.to_string());
-        // A full snapshot is next. It overwrites the spare file, so it may fit on a disk that has no space for a delta.
+        // Make the next snapshot a full one. It overwrites the *spare* file (a replaced snapshot's file, kept
+        // for reuse), so it may fit on a disk that has no space for a delta.
         self.newest(id.group).into_iter().for_each(|newest| drop(newest.baseline.take()));
         self.note_base(id.group);
         self.fail_waiters(id.group, &format!("cannot write the snapshot: {error}"));

@@ -1,14 +1,17 @@
 //! The [`SnapshotManager`]: makes snapshots durable, installs a leader's snapshot in the store, and serves
 //! chunks of the newest snapshot to followers. It also stores proofs of Byzantine behaviour (`proofs`).
 //!
-//! The manager runs on the admin thread. The store and the replica send it `hop::Keep` values over rings and
-//! wake it. It answers with `hop::Kept` and `hop::Load` over rings and wakes the data plane. It is
-//! deliberately rate-limited and never blocks the data plane: a full ring pauses only the store's snapshot,
-//! not its other work.
+//! The manager runs on the admin thread. The store and the replica send it requests (`hop::Keep`) over rings
+//! and wake it. It answers the replica with `hop::Kept` and the store with `hop::Load`, and wakes the data
+//! plane. It is deliberately rate-limited and never blocks the data plane: a full ring pauses only the
+//! store's snapshot, not its other work.
 //!
 //! A failed disk operation aborts one snapshot and is logged as an event. A local snapshot is retried when
 //! the next is due, and a leader's is requested again. This is safe because only `Kept` reports a snapshot as
 //! durable.
+//!
+//! A `Volume` is the files of one durable snapshot, and a group's *snapshot set* is the volumes that it
+//! retains. A replica is *fenced* if it has failed a check of its state, and then serves nothing.
 //!
 //! One manager serves all groups of a shard:
 //!
@@ -156,6 +159,7 @@ pub struct SnapshotManager {
     limits: Limits,
     directory: Option<Directory>,
     shard: u8,
+    /// The replicas that were fenced before the restart, each with the slot that it had applied.
     fences: SortedMap<GroupId, Slot>,
 }
 
@@ -199,7 +203,8 @@ impl SnapshotManager {
         let counts = Arc::new(Counts::of_shard(directory.clone(), shard));
         self.status.snapshots.register(shard, self.bell.clone());
         self.status.snapshots.map.get_or_init(|| directory.routes().latest().front_ends.shard_map().clone());
-        // Recovery has just listed the directory, and has stopped the node if that failed.
+        // Ignoring an error of the listing below is safe: recovery has just listed the directory, and has
+        // stopped the node if that failed.
         directory.storage().damage.summary().into_iter().for_each(|why| _ = self.status.damage.set(why));
         let mut fences = Mark::Fence.survey(&self.options.directory).unwrap_or_default();
         fences.retain(|group, _| directory.shard_of(*group) == shard);
@@ -280,11 +285,15 @@ struct Core {
     options: Options,
     directory: Option<Directory>,
     shard: u8,
+    /// The shard's files of long values. An embedded engine has none.
     segments: Option<values::Segments>,
     pulls: pull::Pulls,
+    /// When each group was last made to take a snapshot for a peer.
     prompted: restore::Prompted,
+    /// The recent searches for log bodies that peers have asked for.
     searches: bodies::Searches,
     readers: Rc<Readers>,
+    /// The callers that wait for a snapshot.
     waiters: Waiters,
     comparisons: Comparisons,
     write_pace: Arc<Pace>,
@@ -296,6 +305,7 @@ struct Core {
     inboxes: Inboxes,
     installs: Installs,
     retry_pause: Duration,
+    /// The group that is currently selected on the ring to the store.
     loads_at: Cell<Selection>,
     /// One permit, held from checking the snapshot set until adding to it.
     publishing: Semaphore,
@@ -409,7 +419,8 @@ impl Core {
     /// then restarts with the newest. If the newest is unreadable, the store is asked for another, because
     /// the next may not be due for a long time.
     async fn fetch(&self, group: GroupId, slot: Option<Slot>, offset: u64, bytes: usize) -> FetchedChunk {
-        // A follower would inherit the divergence, and the two could outvote a correct replica.
+        // Never ship a state that may have diverged. A follower would inherit the divergence, and the two
+        // could outvote a correct replica.
         if self.is_fenced(group) || (self.has_suspect_snapshots(group) && self.schedules_snapshots(group)) {
             return None;
         }

@@ -1,9 +1,12 @@
-//! Fetches the long values that a received snapshot refers to and this node lacks, and serves values to
-//! peers.
+//! Fetches (*pulls*) the long values that a received snapshot refers to and this node lacks, and serves
+//! values to peers. Long values are stored outside the snapshot, which has only a *stub* for each: a
+//! reference by digest.
 //!
 //! Each value is verified against its digest, so any member may send it. Fetched values are kept for the next
 //! attempt, even with a newer snapshot. So a long transfer finishes even if its first snapshot is replaced in
 //! the meantime.
+//!
+//! The request has the tag 5, and the response the tag 6:
 //!
 //! ```text
 //! 5 · request u64 · slot u64 · offset u64 · digest 28...
@@ -36,10 +39,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const REQUEST: u8 = 5;
+/// The tags of all requests that this module dispatches, including those of `bodies`, `restore` and
+/// `discard`.
 const REQUESTS: [u8; 6] = [REQUEST, FIND_REQUEST, BODY_REQUEST, OFFERS_REQUEST, CHUNK_REQUEST, SIZE_REQUEST];
 /// The most outstanding requests of one transfer. `SERVED_MAX` is the most that a shard serves at a time.
 const WINDOW: usize = 8;
 const SERVED_MAX: usize = 16;
+/// The most values that one request asks for.
 const DIGESTS_MAX: usize = 256;
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How often each peer may fail a request before the attempt ends.
@@ -54,10 +60,14 @@ struct Response {
     bytes: Cell<Option<Bytes>>,
 }
 
+/// The requests between this snapshot manager and those of its peers.
 #[derive(Default)]
 pub(super) struct Pulls {
+    /// The number of the next request.
     requests: Cell<u64>,
+    /// The requests that await a response, by number and peer.
     open: RefCell<SortedMap<(u64, NodeId), Rc<Response>>>,
+    /// How many requests of peers are being served now.
     served: Cell<usize>,
 }
 
@@ -72,7 +82,8 @@ struct Pull<'a> {
     /// The peers whose last request has timed out. Those that have left the group never answer.
     silent: RefCell<SortedSet<NodeId>>,
     /// The values on which this transfer holds a reference.
-    held: RefCell<Vec<ValueDigest>>,
+    referenced: RefCell<Vec<ValueDigest>>,
+    /// How many values were skipped because no peer that answered has them.
     missing: Cell<usize>,
     fetched: Cell<usize>,
     /// Whether the values replace damaged copies, in which case no reference is taken.
@@ -184,7 +195,8 @@ impl Core {
     async fn read_values(&self, group: GroupId, mut request: Bytes) -> Option<Vec<u8>> {
         let (slot, offset) = (Slot(request.try_get_u64_le().ok()?), request.try_get_u64_le().ok()?);
         let (values, most) = (self.segments.as_ref()?.files.values.clone(), self.chunk_bytes());
-        // This marks the snapshot as in use, which retains its values.
+        // Both lookups are made for their side effect: they mark the snapshot and the export as in use, which
+        // retains their values.
         self.snapshot_sets.borrow_mut().get_mut(&group).and_then(|set| set.ask(Some(slot), env::now()));
         self.export(group);
         let read = move || {
@@ -217,8 +229,8 @@ pub(super) struct Pulled {
 
 impl<'a> Pull<'a> {
     fn new(core: &'a Core, values: &'a Values, id: SnapshotId) -> Pull<'a> {
-        let (peers, source, silent, held, missing, fetched, replaces) = Default::default();
-        Pull { core, values, id, peers, source, silent, held, missing, fetched, replaces }
+        let (peers, source, silent, referenced, missing, fetched, replaces) = Default::default();
+        Pull { core, values, id, peers, source, silent, referenced, missing, fetched, replaces }
     }
 
     /// Fetches the values of a snapshot of `total` bytes. `read` returns a range of that snapshot.
@@ -227,12 +239,13 @@ impl<'a> Pull<'a> {
         total: u64,
         read: impl AsyncFnMut(u64, usize) -> std::io::Result<Bytes>,
     ) -> Result<(), String> {
-        let outcome = self.fetch_named(total, read).await;
-        self.values.hold_for(self.id.group, self.id.slot, &self.held.take());
+        let outcome = self.fetch_referenced(total, read).await;
+        self.values.hold_for(self.id.group, self.id.slot, &self.referenced.take());
         outcome
     }
 
-    async fn fetch_named(
+    /// Scans the snapshot for stubs, and fetches the values that this node lacks.
+    async fn fetch_referenced(
         &mut self,
         total: u64,
         mut read: impl AsyncFnMut(u64, usize) -> std::io::Result<Bytes>,
@@ -262,9 +275,10 @@ impl<'a> Pull<'a> {
         }
     }
 
+    /// Takes a reference on a value if this node has it. Returns whether it does.
     fn hold(&self, digest: &ValueDigest) -> bool {
         let is_stored = self.values.acquire(self.id.group, digest);
-        self.held.borrow_mut().extend(is_stored.then_some(*digest));
+        self.referenced.borrow_mut().extend(is_stored.then_some(*digest));
         is_stored
     }
 
@@ -282,6 +296,7 @@ impl<'a> Pull<'a> {
             [leader].into_iter().chain(others).filter(|node| node.0 != 0 && Some(*node) != me).collect();
     }
 
+    /// Splits `wanted` into requests of about one chunk each, and runs up to `WINDOW` of them concurrently.
     async fn fetch_all(&self, wanted: &[Wanted]) -> Result<(), String> {
         let rest = Cell::new(wanted);
         let next = || {
@@ -358,7 +373,7 @@ impl<'a> Pull<'a> {
                 self.values.replace(self.id.group, digest, value);
             } else {
                 self.values.put(self.id.group, digest, value);
-                self.held.borrow_mut().push(*digest);
+                self.referenced.borrow_mut().push(*digest);
             }
             self.fetched.update(|count| count + 1);
             (rest, count) = (&rest[value.len()..], count + 1);

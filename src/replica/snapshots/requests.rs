@@ -19,6 +19,7 @@ const EXPORT_IDLE_MAX: Duration = Duration::from_secs(30);
 const EXPORTS_MAX: usize = 16;
 
 struct Waiter {
+    /// A number that identifies the request, and that the store repeats when it reports its applied slot.
     ticket: u64,
     /// The oldest acceptable slot, once the store has reported it. The store's published slot cannot be used,
     /// because it can lag behind its replies.
@@ -29,9 +30,10 @@ struct Waiter {
 /// The requests that a manager works on, and its exports.
 #[derive(Default)]
 pub(super) struct Waiters {
+    /// The next value of `Waiter::ticket`.
     tickets: Cell<u64>,
     groups: RefCell<SortedMap<GroupId, Vec<Waiter>>>,
-    /// Each with the time of its last use.
+    /// Each group's export, with the time of its last use.
     exports: RefCell<SortedMap<GroupId, (Rc<Volume>, Instant)>>,
 }
 
@@ -56,7 +58,8 @@ impl Core {
         }
     }
 
-    /// Called when the store has reported its applied slot for a request.
+    /// Called when the store has reported its applied slot for a request. Answers with the newest snapshot if
+    /// that is recent enough, and otherwise asks the store for a snapshot or an export.
     pub(super) async fn positioned(&self, group: GroupId, ticket: u64, slot: Slot) {
         let is_it = |waiter: &&mut Waiter| waiter.ticket == ticket;
         match self.waiters.groups.borrow_mut().get_mut(&group).and_then(|all| all.iter_mut().find(is_it)) {

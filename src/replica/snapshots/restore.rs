@@ -1,11 +1,12 @@
 //! Fetches what a suspended replica lacks (`groups::damage`), and serves snapshots to suspended replicas of
-//! other nodes.
+//! other nodes. A replica is *suspended*, and neither votes nor answers, while part of its log or snapshot is
+//! damaged. An *eventual* replica is one of an eventually consistent group.
 //!
-//! It tries three things in order: the values that the replica's own snapshot refers to, the bodies of its
-//! damaged log records, and a peer's snapshot that covers those records. The first two are verified by their
-//! digests. A Byzantine-tolerant group accepts a snapshot only if more than f members report the same digest
-//! for it. No record is ever discarded as uncommitted. Instead, the other members continue until their state
-//! is past it.
+//! The repair tries three things in order: the values that the replica's own snapshot refers to, the bodies
+//! of its damaged log records, and a peer's snapshot that covers those records. The first two are verified by
+//! their digests. A Byzantine-tolerant group accepts a snapshot only if more than f members report the same
+//! digest for it. No record is ever discarded as uncommitted. Instead, the other members continue until their
+//! state is past it.
 //!
 //! ```text
 //! 8 · request u64 · slot u64                               the snapshots from that slot on
@@ -43,6 +44,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RESTART_DELAY: Duration = Duration::from_secs(10);
 /// A repair without progress logs a warning after this many attempts, and at doubling intervals from then on.
 const WARN_AFTER: u32 = 16;
+/// How many attempts must fail before an eventual replica is restarted empty, which can lose writes.
 const ATTEMPTS_BEFORE_LOSS: u32 = 2;
 /// Peers make a group take a snapshot at most this often.
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(3);
@@ -50,6 +52,7 @@ const SNAPSHOT_PAUSE: Duration = Duration::from_secs(3);
 /// When each group was last made to take a snapshot for a peer.
 pub(super) type Prompted = RefCell<SortedMap<GroupId, Instant>>;
 
+/// A snapshot that a peer can send.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Offer {
     id: SnapshotId,
@@ -110,6 +113,7 @@ impl Core {
         })
     }
 
+    /// Repeats the repair of a group until it succeeds, and then asks for a restart of the node.
     async fn restore(self: Rc<Self>, group: GroupId, lack: Arc<Lack>) {
         let mut bodies = lack.bodies.clone();
         bodies.arrange_by_key(|body| body.slot);
@@ -139,6 +143,8 @@ impl Core {
         let _ = damage.restarts.0.try_send(());
     }
 
+    /// Makes one attempt at a repair. `bodies` are the record bodies that are still missing. Only with
+    /// `may_replace` may the replica's state be replaced, by a peer's snapshot or an empty one.
     async fn attempt(
         &self,
         group: GroupId,
@@ -173,8 +179,8 @@ impl Core {
         Ok(())
     }
 
-    /// Gives an eventual replica an empty state, from which its core copies the data from the others. Its log
-    /// is its own, so no peer has a snapshot of its slots.
+    /// Gives an eventual replica an empty state, from which its core copies the data from the others. Each
+    /// eventual replica has a separate log, so no peer has a snapshot of this replica's slots.
     async fn restart_empty(&self, group: GroupId, slot: Slot) -> Result<(), String> {
         let (peers, request) = (self.peers_of(group), numbers(&[0]));
         let asked = peers.iter().map(|peer| self.request(group, *peer, OFFERS_REQUEST, &request));
@@ -199,6 +205,8 @@ impl Core {
         Ok(())
     }
 
+    /// Asks all peers for their snapshots of slot `from` or later, and downloads one that enough of them
+    /// offer.
     async fn fetch_snapshot(&self, group: GroupId, from: Slot) -> Result<(), String> {
         let (peers, request) = (self.peers_of(group), numbers(&[from.0]));
         let responses =

@@ -15,13 +15,13 @@ const OLDER_MAX: usize = 2;
 /// The snapshots that one group retains.
 #[derive(Default)]
 pub(super) struct SnapshotSet {
-    newest: Option<Placed>,
+    newest: Option<Retained>,
     /// The previous snapshot, kept if peers may not be able to use the newest yet. Its file keeps its name,
     /// so it survives a restart.
-    previous: Option<Placed>,
+    previous: Option<Retained>,
     /// Snapshots that were replaced while being sent. Their files are unlinked, and the open descriptors keep
     /// the data.
-    older: Vec<Placed>,
+    older: Vec<Retained>,
     /// The paths of files that can no longer be read. They are kept until another snapshot is durable,
     /// because a restart may be able to read them.
     lost: Vec<PathBuf>,
@@ -38,12 +38,13 @@ pub(super) struct Replaced {
     pub(super) reusable: Option<PathBuf>,
 }
 
-struct Placed {
+struct Retained {
     volume: Rc<Volume>,
+    /// When the snapshot was last requested for reading.
     asked_at: Option<Instant>,
 }
 
-impl Placed {
+impl Retained {
     fn is_idle(&self, now: Instant) -> bool {
         self.asked_at.is_none_or(|at| SHIP_PAUSE_MAX < now.duration_since(at))
     }
@@ -51,11 +52,12 @@ impl Placed {
 
 impl SnapshotSet {
     pub(super) fn newest_slot(&self) -> Slot {
-        self.newest.as_ref().map_or(Slot::ZERO, |placed| placed.volume.id.slot)
+        self.newest.as_ref().map_or(Slot::ZERO, |retained| retained.volume.id.slot)
     }
 
-    /// Adds a newer snapshot to the set. Returns the files that it replaces. With `may_ship`, followers can
-    /// finish reading them.
+    /// Adds a newer snapshot to the set. Returns the files that it replaces. With `keep_previous`, the
+    /// snapshot that was the newest stays in the set. With `may_ship`, a replaced snapshot stays open so that
+    /// followers can finish reading it.
     pub(super) fn place(
         &mut self,
         volume: Rc<Volume>,
@@ -66,7 +68,7 @@ impl SnapshotSet {
         assert!(self.newest_slot() < volume.id.slot, "snapshots only become newer");
         let mut replaced = Replaced { files: self.paths(), ..Replaced::default() };
         self.lost.clear();
-        let mut retired = self.newest.replace(Placed { volume, asked_at: None });
+        let mut retired = self.newest.replace(Retained { volume, asked_at: None });
         retired.iter().for_each(|retired| drop(retired.volume.baseline.take()));
         if keep_previous && retired.is_some() {
             retired = std::mem::replace(&mut self.previous, retired);
@@ -85,22 +87,22 @@ impl SnapshotSet {
     }
 
     pub(super) fn newest(&self) -> Option<Rc<Volume>> {
-        self.newest.as_ref().map(|placed| placed.volume.clone())
+        self.newest.as_ref().map(|retained| retained.volume.clone())
     }
 
     /// The newest, and the one before it if that is kept.
     pub(super) fn durable(&self) -> Vec<Rc<Volume>> {
-        self.newest.iter().chain(&self.previous).map(|placed| placed.volume.clone()).collect()
+        self.newest.iter().chain(&self.previous).map(|retained| retained.volume.clone()).collect()
     }
 
     /// Removes a snapshot that cannot be read. Returns true if it was the newest. The set then has no newest,
     /// and accepts another snapshot of the same slot.
     pub(super) fn lose(&mut self, slot: Slot) -> bool {
-        self.older.retain(|placed| placed.volume.id.slot != slot);
-        let is_it = |placed: &mut Placed| placed.volume.id.slot == slot;
+        self.older.retain(|retained| retained.volume.id.slot != slot);
+        let is_it = |retained: &mut Retained| retained.volume.id.slot == slot;
         let (previous, newest) = (self.previous.take_if(is_it), self.newest.take_if(is_it));
         let named = previous.iter().chain(&newest);
-        self.lost.extend(named.flat_map(|placed| &placed.volume.parts).map(|part| part.path.clone()));
+        self.lost.extend(named.flat_map(|retained| &retained.volume.parts).map(|part| part.path.clone()));
         newest.iter().for_each(|newest| drop(newest.volume.baseline.take()));
         newest.is_some()
     }
@@ -110,23 +112,28 @@ impl SnapshotSet {
         self.lost.push(path);
     }
 
-    /// Returns the snapshot of `slot`, or else the newest, and marks it as in use.
+    /// Returns the snapshot of `slot`, or the newest if `slot` is `None`, and marks it as in use.
     pub(super) fn ask(&mut self, slot: Option<Slot>, now: Instant) -> Option<Rc<Volume>> {
         let mut all = self.newest.iter_mut().chain(&mut self.previous).chain(&mut self.older);
-        let placed = all.find(|placed| slot.is_none_or(|slot| placed.volume.id.slot == slot))?;
-        placed.asked_at = Some(now);
-        Some(placed.volume.clone())
+        let retained = all.find(|retained| slot.is_none_or(|slot| retained.volume.id.slot == slot))?;
+        retained.asked_at = Some(now);
+        Some(retained.volume.clone())
     }
 
     /// The slot of the oldest snapshot that can be read.
     pub(super) fn oldest_slot(&self) -> Option<Slot> {
-        self.newest.iter().chain(&self.previous).chain(&self.older).map(|placed| placed.volume.id.slot).min()
+        self.newest
+            .iter()
+            .chain(&self.previous)
+            .chain(&self.older)
+            .map(|retained| retained.volume.id.slot)
+            .min()
     }
 
     /// The slot of the oldest file that the set has open or refers to.
     pub(super) fn oldest_file(&self) -> Slot {
         let volumes =
-            self.newest.iter().chain(&self.previous).chain(&self.older).map(|placed| &placed.volume);
+            self.newest.iter().chain(&self.previous).chain(&self.older).map(|retained| &retained.volume);
         let slots = volumes.flat_map(|volume| volume.parts.iter().map(|part| part.slot));
         slots.min().filter(|_| self.lost.is_empty()).unwrap_or_default()
     }
@@ -141,13 +148,13 @@ impl SnapshotSet {
 
     /// The paths of all files that are not unlinked.
     pub(super) fn paths(&self) -> SortedSet<PathBuf> {
-        let parts = self.newest.iter().chain(&self.previous).flat_map(|placed| &placed.volume.parts);
+        let parts = self.newest.iter().chain(&self.previous).flat_map(|retained| &retained.volume.parts);
         parts.map(|part| &part.path).chain(&self.lost).cloned().collect()
     }
 
     /// Closes older snapshots that are no longer requested, and those above the limit.
     pub(super) fn forget_idle(&mut self, now: Instant) {
-        self.older.retain(|placed| !placed.is_idle(now));
+        self.older.retain(|retained| !retained.is_idle(now));
         if OLDER_MAX < self.older.len() {
             let surplus = self.older.len() - OLDER_MAX;
             self.older.drain(..surplus);

@@ -1,5 +1,7 @@
-//! Verifies all files of a shard in the background, every `store.scrub_interval`. A chain of snapshots is
-//! also verified after each delta, because writing a delta does not read the files that it depends on.
+//! Scrubs (reads and verifies) all files of a shard in the background, every `store.scrub_interval`. A
+//! *delta* is a snapshot file that has only the changes since an earlier one, and a *chain* is a delta with
+//! the files that it depends on. A chain is also verified after each new delta, because writing a delta does
+//! not read those files.
 //!
 //! The scrubber does not lock the files, so they can be retired and reused meanwhile. An error counts only
 //! for a file that is still needed.
@@ -31,13 +33,14 @@ use std::time::Duration;
 /// The rate of one shard. It is low because the log shares the disk.
 const BYTES_PER_SECOND: u64 = 8 << 20;
 const WATCH_PAUSE: Duration = Duration::from_millis(500);
-/// How long a damaged log waits for snapshots before it stops.
+/// How long a shard whose log is damaged waits for snapshots of its groups before the log stops.
 const SAVE_WITHIN: Duration = Duration::from_secs(10);
 
 /// The group that is being verified, followed by those that wait, each at most once.
 pub(super) type Queue = VecDeque<GroupId>;
 
 impl Core {
+    /// Starts the periodic scrub of the log, the snapshots, the long values and the saved search indexes.
     pub(super) fn tend_scrubs(self: &Rc<Self>) {
         let (core, Some(directory)) = (self.clone(), self.directory.clone()) else { return };
         let interval = directory.config().store.scrub_interval;
@@ -61,7 +64,7 @@ impl Core {
                 }
                 for segment in core.values().map(Values::written_segments).unwrap_or_default() {
                     damage.scrubbed_bytes.add(core.scrub_values(segment, &pace).await);
-                    // The writer of values reports a failed write.
+                    // The error is ignored, because the task that writes values reports a failed write.
                     let _ = core.scrub_rows(segment).await;
                 }
                 let files = IndexFiles::of(&directory.config().node.dir, core.shard);
@@ -73,8 +76,8 @@ impl Core {
     }
 
     /// Waits for the log's scrub to find damage. The log then stops, and the next start repairs it. The
-    /// states in memory are intact, so they are saved first. That needs no peer, and keeps the writes that an
-    /// eventual replica has not passed on.
+    /// states in memory are intact, so they are saved first. That needs no peer, and keeps the writes that a
+    /// replica of an eventually consistent group has not passed on.
     async fn watch_log(self: Rc<Self>, log: Arc<Health>) {
         let directory = self.directory.as_ref().expect("it scrubs");
         let files = log::directory(&directory.config().node.dir, self.shard.into());
@@ -133,10 +136,11 @@ impl Core {
         }
     }
 
-    /// The state in memory is intact, so a damaged snapshot is replaced by a new one.
+    /// Verifies the files of a snapshot. The state in memory is intact, so a damaged snapshot is replaced by
+    /// a new one.
     async fn scrub_snapshot(&self, volume: Rc<Volume>, pace: &Pace) {
         let (id, parts) = (volume.id, volume.parts.clone());
-        // A snapshot that is in use cannot be recycled.
+        // Drop the reference, because the file of a snapshot that is in use cannot be reused for a new one.
         drop(volume);
         for part in &parts {
             let Err(error) = self.scrub(id, part, pace).await else { continue };
@@ -169,6 +173,7 @@ impl Core {
         total
     }
 
+    /// Queues the group's newest chain for verification.
     pub(super) fn scrub_later(self: &Rc<Self>, group: GroupId) {
         let mut queue = self.scrubs.borrow_mut();
         if queue.iter().skip(1).all(|waiting| *waiting != group) {
@@ -215,6 +220,7 @@ impl Core {
         outcome.and_then(|()| check.finish().map_err(io::Error::other))
     }
 
+    /// Verifies one file of a snapshot. A compressed (*packed*) file has a checksum for each block.
     async fn scrub(&self, id: SnapshotId, part: &Part, pace: &Pace) -> io::Result<()> {
         let (group, path) = (id.group, part.path.clone());
         if !env::unblock(move || format::is_packed(&path)).await? {

@@ -1,4 +1,8 @@
-//! [`Volume`]: a stored snapshot that the manager reads from. Offsets and lengths are those of the state machine's bytes.
+//! [`Volume`]: a stored snapshot that the snapshot manager reads from. Offsets and lengths refer to the bytes that the state machine wrote, not to the files.
+//!
+//! A *plain* file holds those bytes as they are, and a *packed* file holds them compressed. A packed file may
+//! be a *delta*, which has only the changes since an earlier snapshot, its *base*. A delta and its bases are
+//! a *chain*. A *range* is one bucket of the store's hash table, the unit of state transfer.
 
 use super::rate_limit::Pace;
 use crate::snapshot_files::format::{self, Baseline, Part, Reader};
@@ -50,7 +54,8 @@ impl Readers {
 /// A snapshot's files. After [`Volume::close`] they are open only while it is being read.
 pub(super) struct Volume {
     pub(super) id: SnapshotId,
-    /// The snapshot's length, or an upper bound for a delta with stubs.
+    /// The snapshot's length. It is only an upper bound for a delta that has *stubs* (references to long
+    /// values on disk).
     pub(super) bytes: u64,
     /// The snapshot's own file, followed by its bases.
     pub(super) parts: Vec<Part>,
@@ -68,8 +73,10 @@ enum Form {
 
 struct Packed {
     readers: Rc<Readers>,
+    /// The open reader, while a read, `Readers` or `kept` holds it.
     reader: RefCell<Weak<Mutex<Reader>>>,
-    /// Set by `keep_open`.
+    /// Holds the reader open after `keep_open`, so that the snapshot stays readable once its files are
+    /// unlinked.
     kept: RefCell<Option<SharedReader>>,
     /// The exact length, computed on first use.
     len: Cell<Option<u64>>,
@@ -154,7 +161,7 @@ impl Volume {
         }
         match File::open(self.path(), Open::Read).await {
             Ok(file) => Ok(Rc::new(file)),
-            // It may have been replaced during the call.
+            // During the call, `keep_open` may have stored a descriptor and the file may have been unlinked.
             Err(error) => kept().ok_or(error),
         }
     }
@@ -249,7 +256,7 @@ impl Volume {
         most: usize,
     ) -> io::Result<Option<(u64, Bytes)>> {
         let index = self.index(pace).await?;
-        // A plain file stays open for all segments.
+        // Open a plain file once for all parts of the response.
         let plain = match &self.form {
             Form::Plain(file) => Some(self.open_plain(file).await?),
             Form::Packed(_) => None,

@@ -176,7 +176,8 @@ impl Plane {
             }
         }
     }
-    /// Like `kept`, but also consumes whatever is sent to the store.
+    /// Returns the manager's next message to the replica, like `kept`, but also consumes whatever is sent to
+    /// the store.
     pub(super) fn next(&mut self) -> Kept {
         loop {
             while let Some(load) = self.load.pop() {

@@ -1,4 +1,9 @@
-//! Writes a shard's long values to their segments, and collects the segments that are mostly garbage.
+//! Writes a shard's long values to their *segments* (append-only files), and collects the segments that are
+//! mostly garbage.
+//!
+//! To *collect* a segment is to move its live values to another one and delete it. To *punch* it is to free
+//! the space of dead values in place, by punching holes in the file. Each segment has an index file with one
+//! *row* per value.
 
 use super::Core;
 use super::install::CHUNK_BYTES;
@@ -90,7 +95,9 @@ impl Core {
                 let wanted = Vec::from_iter(rows.iter().map(|row| (row.digest, row.len)));
                 let (group, pulled) = (rows[0].group, self.pull_damaged(rows[0].group, &wanted).await);
                 self.count_repairs(pulled.fetched);
-                // The peers have applied the entry that waits here, and may never have stored the version that it needs.
+                // An entry waits here for the damaged value. The peers have already applied that entry and
+                // may never have stored the version of the value that it needs, so waiting for them would not
+                // help.
                 let stall = self.group(group).and_then(|group| group.usage.stall.get());
                 if pulled.has_denials && pulled.fetched == 0 && stall == Some(Stall::DamagedValue) {
                     values.fail(&format!("group {group} waits for a damaged value that no peer has"));
@@ -107,8 +114,8 @@ impl Core {
         }
     }
 
-    /// Whether a replica is suspended with a damaged snapshot. That snapshot's values have no references,
-    /// although its repair needs them.
+    /// Whether a replica is suspended (waits for repair) because of a damaged snapshot. That snapshot's
+    /// values have no references and look like garbage, although its repair needs them.
     fn has_suspended(&self) -> bool {
         self.directory.as_ref().is_some_and(|it| {
             let suspended = it.storage().damage.suspended();
@@ -121,7 +128,7 @@ impl Core {
         env::sleep(RETRY_PAUSE).await;
     }
 
-    /// Makes the full batches durable, or `all` values that were stored so far.
+    /// Makes the full batches of values durable. With `all`, does so for every value stored so far.
     pub(super) async fn write_values(&self, all: bool) -> io::Result<()> {
         let Some(Segments { files, writing, .. }) = &self.segments else { return Ok(()) };
         if !files.values.unwritten(all).is_empty() {
@@ -146,7 +153,7 @@ impl Core {
         }
     }
 
-    /// Frees what can be freed without writing anything.
+    /// Punches holes where dead values are, which frees space without writing anything.
     async fn punch_all(&self) -> io::Result<()> {
         let Some(Segments { files, collecting, .. }) = &self.segments else { return Ok(()) };
         for segment in files.values.segments_to_punch() {

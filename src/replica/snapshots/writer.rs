@@ -1,4 +1,4 @@
-//! [`Writer`]: writes a snapshot file under a temporary name in large chunks, syncs it, and then renames it.
+//! [`Writer`]: writes a snapshot file under a temporary name in large chunks, syncs it, and then renames it. A *plain* file holds the state machine's bytes, and a *packed* file holds them compressed. A packed file is either *full*, or a *delta* with only the changes since an earlier snapshot, its *base*.
 //!
 //! Writes are buffered, but each is flushed to disk immediately and then evicted from the page cache. So the
 //! final sync is short, the log's writes do not queue behind a large flush, and a rarely read file takes no
@@ -41,7 +41,7 @@ const SPARE_BYTES_MIN: u64 = 1 << 20;
 pub(super) struct Writer {
     pub(super) id: SnapshotId,
     pub(super) began: Instant,
-    /// `None` while the writer is parked.
+    /// `None` after `park` has closed the file until its next use.
     file: Option<File>,
     path: PathBuf,
     buffer: Vec<u8>,
@@ -58,11 +58,14 @@ struct Packing {
     /// `None` once the snapshot is complete. `bytes` and `baseline` are set then.
     encoder: Option<Encoder>,
     bytes: u64,
+    /// What the next snapshot needs in order to be a delta on this one.
     baseline: Option<Baseline>,
+    /// Whether the store has produced a delta on another snapshot than `base`.
     lacks_base: bool,
     /// The snapshot that this one may be a delta on, and its files.
     base: Option<(Weak<Volume>, Vec<Part>)>,
-    /// The spare file, until the form is chosen. Only a full snapshot takes it, because a delta would free most of its blocks.
+    /// The spare file, until the encoder has chosen between a full snapshot and a delta. Only a full snapshot
+    /// takes it, because a delta would free most of its blocks.
     spare: Option<PathBuf>,
     readers: Rc<Readers>,
 }
@@ -98,8 +101,8 @@ impl Writer {
         Ok(Writer { packing: Some(Box::new(Packing::new(id, None, readers))), ..writer })
     }
 
-    /// Begins an empty file, reusing the spare file's space. Reserves `total` bytes if that is known, so that
-    /// a full disk is detected immediately.
+    /// Begins an empty plain file, reusing the spare file's space. `what` becomes part of its temporary name.
+    /// Reserves `total` bytes if that is known, so that a full disk is detected immediately.
     pub(super) async fn create(
         directory: &Path,
         id: SnapshotId,

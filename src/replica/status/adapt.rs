@@ -1,4 +1,4 @@
-//! The state that adaptation shares with its admin routes.
+//! The state that adaptation, the automatic tuning of a node, shares with the admin endpoint.
 
 use serde_json::Value;
 use std::sync::Mutex;
@@ -7,7 +7,8 @@ use std::sync::atomic::AtomicBool;
 /// The state that the adaptation thread and the admin endpoint share.
 #[derive(Default)]
 pub struct Shared {
-    /// The next permitted step, for `GET /adapt`.
+    /// The next protocol switch that the operator has permitted, as JSON for `GET /adapt`.
     pub permit: Mutex<Value>,
+    /// Tells the adaptation thread that the operator has stored a new permit.
     pub has_new_permit: AtomicBool,
 }

@@ -1,4 +1,4 @@
-//! [`Local`]: a node's own part in healing. A restriction is a lease, so it ends by itself if the controller dies or is cut off.
+//! [`Local`]: a node's own part in *healing*, the automatic reaction to failed or suspicious nodes. One node, the *controller*, observes the others and may put *restrictions* on them, such as not leading or not serving reads. A restriction is a lease, so it ends by itself if the controller dies or is cut off.
 
 use crate::groups::Directory;
 use crate::probe::Probe;
@@ -14,19 +14,22 @@ use std::time::{Duration, Instant};
 
 /// A restriction ends this long after the controller's last request.
 const LEASE: Duration = Duration::from_secs(15);
-/// Where the controller may be Byzantine, a node accepts restrictions only for this long after it has itself seen a reason.
+/// Where the controller may be Byzantine, a node accepts restrictions only for this long after it has last
+/// suspected itself.
 const REASON_LASTS: Duration = Duration::from_secs(60);
-/// After a longer gap between two checks, a link may have been up in between.
+/// After a longer gap between two checks of the links, all outages count as new, because a link may have been
+/// up in between.
 const GAP_MAX: Duration = Duration::from_secs(5);
 
-/// The body of `POST /healing/observe`.
+/// The controller's request to a node: the body of `POST /healing/observe`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Instruction {
     /// Replaces the node's restrictions.
     pub restrictions: SortedSet<Step>,
-    /// Asks for `leads` and `is_slow`.
+    /// Asks the node to fill in `Observation::leads` and `Observation::is_slow`.
     pub wants_probe: bool,
+    /// Asks the node to fill in `Observation::reads`.
     pub wants_reads: bool,
 }
 
@@ -57,7 +60,8 @@ pub struct Observation {
     pub is_queue_requested: bool,
     /// The logical bytes of its replicas.
     pub memory: u64,
-    /// The spare, the node and the fingerprint of each approval that is current here. Earlier releases do not report them.
+    /// The operator's current approvals to replace a node with a spare, each as (spare, node, fingerprint).
+    /// `None` if the node does not report them.
     pub approvals: Option<SortedSet<(u32, u32, String)>>,
 }
 
@@ -69,18 +73,23 @@ pub struct Local(Mutex<Inner>);
 pub struct Inner {
     pub is_drained: bool,
     pub restrictions: SortedSet<Step>,
+    /// When the lease of the restrictions was last renewed. `None` without restrictions.
     renewed: Option<Instant>,
     /// When this node last suspected itself.
     pub suspected: Option<Instant>,
     /// Since when each peer has been unreachable, by position and id.
     down: SortedMap<(NodeId, u32), Instant>,
+    /// When the links were last checked.
     looked: Option<Instant>,
     /// The id of the node that this one considers the controller.
     pub controller: Option<u32>,
     /// Whether this node or another has news for the controller.
     pub has_news: bool,
+    /// Whether this node has news that it must tell all members, because any of them may be the controller.
     pub must_notify: bool,
+    /// How many actions of each kind this node has begun.
     pub actions: SortedMap<&'static str, u64>,
+    /// At the controller, the number of incidents that wait for a person.
     pub escalated: usize,
     pub unusable_spares: usize,
     /// The failure tolerance of each class, counting only the nodes that this one reaches.
@@ -144,7 +153,8 @@ impl Local {
         let could_lead = inner.may_lead();
         (inner.renewed, inner.restrictions) = ((!steps.is_empty()).then(env::now), steps);
         let is_eligible = inner.may_lead();
-        // A Byzantine-tolerant group declines a transfer now and then, and its leadership rotates back.
+        // Repeat the request to give up leadership while this node still leads. A Byzantine-tolerant group
+        // sometimes declines a transfer, and its leadership can rotate back to this node.
         let still_leads =
             inner.renewed.is_some() && groups.first().status.leader.get() == u64::from(config.node.id.0);
         if could_lead != is_eligible || (!is_eligible && still_leads) {
@@ -196,8 +206,8 @@ impl Metered for Local {
     }
 }
 
-/// The reversible steps, in the order in which they are tried until outcomes suggest another. None takes a
-/// vote away.
+/// The restrictions that healing can put on a node. They are reversible, and none takes a vote away. They are
+/// tried in this order, until the outcomes of earlier attempts suggest another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
@@ -216,7 +226,8 @@ impl Step {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// If `is_scored`, the bandit learns from the outcome. A precautionary restriction has no outcome.
+    /// Restricts a node. If `is_scored`, the outcome trains the multi-armed bandit that chooses among the
+    /// steps. A precautionary restriction has no outcome.
     Restrict {
         node: u32,
         step: Step,

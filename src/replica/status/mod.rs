@@ -133,7 +133,7 @@ pub struct GroupCounts {
     pub awake: u64,
 }
 
-/// What a shard after the first adds to the [`Facts`].
+/// The part of the [`Facts`] that each shard other than shard 0 reports separately.
 #[derive(Debug, Default)]
 pub struct ShardFacts {
     pub log: LogFacts,
@@ -255,13 +255,15 @@ pub struct MemoryFacts {
 pub struct Status {
     /// Gets snapshots of this node's groups on request.
     pub snapshots: snapshot_requests::Requests,
-    /// Set if the node has started with suspended replicas.
+    /// Describes the damage, if the node has started with replicas that are suspended until their files are
+    /// repaired.
     pub(crate) damage: std::sync::OnceLock<String>,
     /// Takes events for the audit trail, and alerts.
     pub audit: audit::Audit,
     pub healing: healing::Local,
     pub health: health::Local,
     pub adapt: adapt::Shared,
+    /// The reports of outside monitors.
     pub monitors: Reports,
     pub summaries: Summaries,
     pub threads: threads::ThreadTimes,
@@ -271,14 +273,15 @@ pub struct Status {
     shards: Mutex<Vec<ShardFacts>>,
     /// The proofs of `Facts::convicted`: one for each replica, kind and group.
     proofs: Mutex<SortedMap<(ProvenFault, GroupId), Bytes>>,
+    /// One heartbeat counter per data-plane thread, here called a *core*.
     cores: Vec<CachePadded<AtomicU64>>,
-    watched: Mutex<Vec<Watched>>,
+    last_heartbeats: Mutex<Vec<LastHeartbeat>>,
     stall_after: Duration,
     started: Instant,
 }
 
 /// A core's heartbeat as last seen.
-struct Watched {
+struct LastHeartbeat {
     beat: u64,
     since: Instant,
 }
@@ -303,7 +306,9 @@ impl Status {
             facts: Mutex::new(facts),
             proofs: Mutex::default(),
             cores: (0..cores).map(|_| CachePadded::new(AtomicU64::new(0))).collect(),
-            watched: Mutex::new((0..cores).map(|_| Watched { beat: 0, since: started }).collect()),
+            last_heartbeats: Mutex::new(
+                (0..cores).map(|_| LastHeartbeat { beat: 0, since: started }).collect(),
+            ),
             stall_after,
             started,
         }
@@ -374,16 +379,16 @@ impl Status {
     }
 
     fn stalled_at(&self, now: Instant) -> Vec<(usize, Duration)> {
-        let mut watched = lock(&self.watched);
+        let mut last_heartbeats = lock(&self.last_heartbeats);
         let mut stalled = Vec::new();
-        for (core, (beats, seen)) in self.cores.iter().zip(watched.iter_mut()).enumerate() {
+        for (core, (beats, seen)) in self.cores.iter().zip(last_heartbeats.iter_mut()).enumerate() {
             let beat = beats.load(Ordering::Relaxed);
             if beat != seen.beat {
-                *seen = Watched { beat, since: now };
+                *seen = LastHeartbeat { beat, since: now };
             }
-            let still = now.saturating_duration_since(seen.since);
-            if self.stall_after <= still {
-                stalled.push((core, still));
+            let silent_for = now.saturating_duration_since(seen.since);
+            if self.stall_after <= silent_for {
+                stalled.push((core, silent_for));
             }
         }
         stalled

@@ -25,7 +25,7 @@ pub struct Overview {
     pub bounds: Vec<f64>,
     /// All members.
     pub members: Vec<MemberView>,
-    /// The groups that have metrics of their own.
+    /// The groups that have per-group metrics.
     pub groups: Vec<GroupView>,
     /// The number of all groups.
     pub group_count: u64,
@@ -109,11 +109,11 @@ pub struct Summary {
     pub writes: u64,
     /// Their read commands that were served.
     pub reads: u64,
-    /// The latency of each stage.
+    /// The latency of each stage that a batch of commands passes through.
     pub stages: Vec<StageTotals>,
     /// Its clients' use of each class of data.
     pub classes: Vec<ClassTotals>,
-    /// Its replicas of the groups that have metrics of their own.
+    /// Its replicas of the groups that have per-group metrics.
     pub replicas: Vec<ReplicaProgress>,
 }
 
@@ -235,7 +235,7 @@ pub struct State {
     pub health: SortedMap<NodeId, Option<super::health::NodeHealth>>,
     /// The groups that each node led at its last summary.
     pub leads: SortedMap<NodeId, Vec<u32>>,
-    /// By member id.
+    /// The last hour of each member's metrics, by member id. `admin::console::history` names the columns.
     pub history: SortedMap<u32, std::collections::VecDeque<(Instant, [f32; 8])>>,
 }
 

@@ -17,7 +17,7 @@ pub(crate) type Callback = Box<dyn FnOnce(Result<Reader, String>) + Send>;
 #[derive(Default)]
 pub struct Requests {
     queues: Mutex<SortedMap<u8, Queue>>,
-    /// Unset for a node with one group.
+    /// Maps each group to its shard. Unset for a node with one group.
     pub(crate) map: std::sync::OnceLock<ShardMap>,
 }
 

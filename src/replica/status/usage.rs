@@ -36,7 +36,8 @@ pub struct NodeUsage {
     pub refused: BTreeMap<String, u64>,
     /// By class, the commands that failed through no fault of the client. A class without any is left out.
     pub failed: BTreeMap<String, u64>,
-    /// Its replica sets, each with its first group. Only the nodes exchange them.
+    /// One entry per replica set (partitions of a class that have the same members) on this node, with the id
+    /// of its first group. Only the nodes exchange them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sets: Vec<(u32, ClassUsage)>,
 }

@@ -11,6 +11,7 @@ const STEPS_FREE: u64 = 1 << 25;
 /// The allowance for each key or channel name. It is enough to compare the name with a few hundred ordinary
 /// patterns.
 const NAME_STEPS: u64 = 2048;
+/// The further allowance for each byte of a name.
 const BYTE_STEPS: u64 = 4;
 
 /// The steps that a command has taken, and may take.
@@ -43,6 +44,7 @@ impl Budget {
         self.limit.get() < self.taken.get()
     }
 
+    /// Raises the limit by the allowance for one key or channel name, unless the budget is already exhausted.
     pub(super) fn allow_for(&self, name: &[u8]) {
         if !self.is_exhausted() {
             self.limit.set(self.limit.get().saturating_add(NAME_STEPS + BYTE_STEPS * name.len() as u64));

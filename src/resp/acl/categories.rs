@@ -36,6 +36,7 @@ pub const NAMES: [&str; 24] = [
 /// An ordinary or administrative subcommand that takes arguments is written as `name:arity`.
 type Subcommands = (&'static str, &'static str, &'static str, &'static str);
 
+/// The commands that have subcommands, which Redis calls containers.
 const CONTAINERS: [Subcommands; 16] = [
     (
         "acl",
@@ -121,8 +122,9 @@ pub fn subcommand(command: &str, name: &[u8]) -> Option<Subcommand> {
     subcommands(command).find(|known| known.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Whether a rule may name the command, or one of its subcommands. For a command without subcommands, Redis
-/// accepts any first argument, but only in a rule that allows it.
+/// Whether a rule may name the command, or the command with the first argument `first`. `allows` says whether
+/// the rule allows or denies. For a command without subcommands, Redis accepts any first argument, but only
+/// in a rule that allows it.
 pub(super) fn is_known(command: &str, first: Option<&str>, allows: bool) -> bool {
     match (container(command), first) {
         (Some(row), Some(first)) => [row.1, row.2, row.3].iter().any(|names| lists(names, first.as_bytes())),

@@ -1,4 +1,6 @@
-//! Users, their access rules and the quotas, as the front ends and the store share them. All of this needs feature level 3.
+//! Users, their access rules and the quotas, as the front ends (the threads that serve clients) and the store
+//! share them. The table of users is stored as the *fields* below, and three internal commands work with it.
+//! All of this needs feature level 3.
 //!
 //! ```text
 //! SETACL   ["user"] [name] [rule]...  |  ["group"] [class] [rule]...  |  ["delete"] [name]...
@@ -10,8 +12,8 @@
 //! fields   "version" -> u64  |  "u" · name -> version at its creation u64 · list of rules  |  "g" · class -> list of rules
 //!          "c" · name of a setting -> its value as text
 //! ```
-//! A list is encoded like a command of a batch, with opcode 0. No rule holds a password, only its hash. The version is the log's time
-//! of the last change in milliseconds, or one more than the version before.
+//! A list is encoded like a command of a batch, with opcode 0. No rule holds a password, only its hash. The
+//! version is the log's time of the last change in milliseconds, or one more than the version before.
 
 mod budget;
 pub mod categories;
@@ -35,7 +37,7 @@ pub const SET_SETTINGS: &[u8] = b"settings";
 pub const DELETE_USERS: &[u8] = b"delete";
 
 pub const REPLACE: &[u8] = b"replace";
-/// Random bytes, so that a digest does not help to guess passwords.
+/// The field that holds random bytes, so that the table's digest does not help to guess passwords.
 pub const SALT_FIELD: &[u8] = b"salt";
 pub const VERSION_FIELD: &[u8] = b"version";
 pub const USER_FIELD: u8 = b'u';
@@ -67,7 +69,9 @@ pub trait Listener: Send + Sync {
 /// of them it has.
 #[derive(Clone, Copy, Default)]
 pub struct Logins {
+    /// Whether the node has the setting `client.password`.
     pub has_configured_password: bool,
+    /// Whether clients can log in to the node with a TLS certificate.
     pub has_certificates: bool,
     /// The connection that makes the change could not log in as a user without a password.
     pub needs_password: bool,
@@ -139,6 +143,7 @@ pub struct Table {
     pub version: u64,
     /// Invariant: has the user `default`.
     pub users: BTreeMap<String, Arc<Account>>,
+    /// The quotas of classes, by class name.
     pub groups: BTreeMap<String, Quota>,
     pub settings: BTreeMap<String, Vec<u8>>,
     /// Whether a field of a user or a class was read.
@@ -172,6 +177,7 @@ impl Table {
         table
     }
 
+    /// Applies one stored field. A `value` of `None` removes the user or the class's quota.
     fn put(&mut self, field: &[u8], value: Option<&[u8]>) {
         let name = String::from_utf8_lossy(field.get(1..).unwrap_or_default()).into_owned();
         self.has_rule_fields |= matches!(field.first(), Some(&(USER_FIELD | GROUP_FIELD)));

@@ -70,6 +70,7 @@ impl Denial {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct CommandRule {
+    /// Whether the rule allows (`+`) or denies (`-`).
     allows: bool,
     /// A command, or `@` and a category, in lower case.
     name: String,
@@ -194,6 +195,7 @@ impl Selector {
     pub fn has_rule_for(&self, command: &Command) -> bool {
         self.commands.iter().any(|rule| rule.name == command.name)
     }
+    /// Whether the command rules allow `command` with the first argument `first`.
     pub fn allows_command(&self, command: &Command, first: Option<&[u8]>) -> bool {
         let mut bits = None;
         let matches = |rule: &&CommandRule| match (rule.category, &rule.first) {
@@ -271,6 +273,7 @@ impl Selector {
         refused.map_or(Ok(()), |object| Err(Denial::new(reason, object)))
     }
 
+    /// The first key of the command for which no pattern grants the access that the command needs.
     fn refused_key<'a>(
         &self,
         op: Op,
@@ -290,6 +293,7 @@ impl Selector {
     }
 }
 
+/// Checks that a command rule names a known command or subcommand. Otherwise returns Redis's error for it.
 fn check_name(name: &str, first: Option<&str>, allows: bool) -> Result<(), &'static str> {
     let is_known = |first| categories::is_known(name, first, allows);
     match first.map(|first| first.rsplit_once('|').ok_or(first)) {
@@ -318,8 +322,8 @@ fn access_of(flags: &str) -> u8 {
 /// Whether the last byte is a `*` that is certainly neither escaped nor inside brackets.
 fn ends_with_wildcard(pattern: &[u8]) -> bool {
     let last = |wanted: u8| pattern.iter().rposition(|byte| *byte == wanted);
-    let may_be_open = last(b'[').is_some() && (last(b']') < last(b'[') || last(b'\\').is_some());
-    pattern.ends_with(b"*") && !pattern.ends_with(b"\\*") && !may_be_open
+    let may_be_in_brackets = last(b'[').is_some() && (last(b']') < last(b'[') || last(b'\\').is_some());
+    pattern.ends_with(b"*") && !pattern.ends_with(b"\\*") && !may_be_in_brackets
 }
 
 /// Rejects a pattern with whitespace or a NUL, because rules are shown with spaces between them.

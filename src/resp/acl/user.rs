@@ -91,14 +91,15 @@ enum Configured {
 pub struct User {
     pub name: String,
     pub is_enabled: bool,
+    /// Whether the user has `nopass`, and so accepts any password.
     has_no_password: bool,
     configured: Configured,
     passwords: Vec<PasswordHash>,
-    /// It has no effect, and is only shown.
+    /// Redis's flag `skip-sanitize-payload`. It has no effect here, and is only shown.
     skips_sanitizing: bool,
     /// Invariant: not empty. The first selector holds the rules outside parentheses.
     pub selectors: Vec<Selector>,
-    /// The only worker id that the user may give to `MODEL.PUSH`.
+    /// The only worker id under which the user may push a model's gradients with `MODEL.PUSH`.
     pub worker: Option<u64>,
     pub quota: Quota,
     /// Whether the user's connections begin in relaxed order (`CLIENT ORDER`). With `None`, the user
@@ -228,6 +229,7 @@ impl User {
             && table::find(b"acl").is_some_and(|acl| self.check(acl, [&b"setuser"[..]].into_iter()).is_ok())
     }
 
+    /// The user's flags as rules. With `is_open`, they include `nopass`.
     pub fn flags(&self, is_open: bool) -> Vec<Vec<u8>> {
         let sanitizing = if self.skips_sanitizing { "skip-sanitize-payload" } else { "sanitize-payload" };
         let flags =
@@ -261,6 +263,7 @@ impl User {
         [self.flags(self.is_open(configured)), hashes, self.permission_rules()].concat()
     }
 
+    /// Whether some command, key or channel may be refused.
     pub fn is_restricted(&self) -> bool {
         self.worker.is_some() || !self.selectors.iter().any(Selector::allows_everything)
     }
@@ -304,7 +307,8 @@ impl User {
         if budget.is_exhausted() {
             return Err(Denial::new(Reason::Cost, command.name.as_bytes()));
         }
-        // A worker could otherwise shut the others out of a round.
+        // A user that is bound to one worker id may not run `MODEL.CLOSE`, with which it could end a training
+        // round before the other workers have pushed.
         if self.worker.is_some() && command.kind == Kind::Data(Op::ModelClose) {
             return Err(Denial::new(Reason::Command, command.name.as_bytes()));
         }

@@ -36,6 +36,7 @@ pub(crate) const PAIRS: KeyLayout = fixed(1, -1, 2);
 pub(crate) const TRIPLES: KeyLayout = fixed(1, -1, 3);
 pub(crate) const COUNTED: KeyLayout = KeyLayout::Counted { at: 1, has_destination: false };
 pub(crate) const COUNTED_SECOND: KeyLayout = KeyLayout::Counted { at: 2, has_destination: false };
+/// A destination key, followed by counted source keys, as in `ZUNIONSTORE`.
 pub const STORED: KeyLayout = KeyLayout::Counted { at: 2, has_destination: true };
 pub(crate) const STREAMS: KeyLayout = KeyLayout::Streams;
 

@@ -63,6 +63,7 @@ impl Op {
     }
 }
 
+/// Whether `count` arguments fit a Redis arity, of which a negative one is a minimum.
 #[inline]
 pub(super) fn arity_allows(arity: i8, count: usize) -> bool {
     if arity < 0 { usize::from(arity.unsigned_abs()) <= count } else { count == arity as usize }

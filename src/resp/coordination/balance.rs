@@ -16,8 +16,8 @@ use crate::read::{self, Kind};
 use crate::waiting::hash;
 use quorate_core::base::Prng;
 
-/// Asks for the balance with the reply to a command that [`can_report`] it. Such commands take no locks, so
-/// this flag can share the bit of `FLAG_UNLOCKED`.
+/// A command flag that asks for the balance with the reply, on a command for which [`can_report`] is true.
+/// Such commands take no locks, so this flag can share the bit of `FLAG_UNLOCKED`.
 pub const FLAG_BALANCE: u8 = 4;
 
 const HEADER: &[u8] = b">2\r\n";

@@ -51,6 +51,7 @@ fn decoded(bytes: &[u8]) -> impl Iterator<Item = u64> {
     bytes.as_chunks().0.iter().map(|lock| u64::from_le_bytes(*lock))
 }
 
+/// Adds the locks of a command other than `EXEC`, or of one command inside an `EXEC`.
 fn of_step(command: Command<'_>, out: &mut Vec<u64>) {
     use Op::*;
     let declared = |command: &Command<'_>, out: &mut Vec<u64>| {
@@ -101,16 +102,17 @@ impl Locks {
     /// Whether one of these locks conflicts with one of `others`.
     pub fn excludes(&self, others: &[u64]) -> bool {
         let Some(last) = self.0.last() else { return false };
-        others.iter().any(|lock| UNDECLARED <= *lock.max(last) || self.has_key_of(*lock))
+        others.iter().any(|lock| UNDECLARED <= *lock.max(last) || self.conflicts_on_key(*lock))
     }
     /// Like `excludes`, but ignores [`UNDECLARED`].
     pub fn excludes_declared(&self, others: &[u64]) -> bool {
         let Some(last) = self.0.iter().rfind(|lock| **lock != UNDECLARED) else { return false };
         let mut declared = others.iter().filter(|lock| **lock != UNDECLARED);
-        declared.any(|lock| WHOLE == *lock.max(last) || self.has_key_of(*lock))
+        declared.any(|lock| WHOLE == *lock.max(last) || self.conflicts_on_key(*lock))
     }
 
-    fn has_key_of(&self, lock: u64) -> bool {
+    /// Whether one of these locks is on the same key as `lock`, and at least one of the two is for a write.
+    fn conflicts_on_key(&self, lock: u64) -> bool {
         let at = self.0.partition_point(|own| own >> 1 < lock >> 1);
         self.0[at..].iter().take_while(|own| *own >> 1 == lock >> 1).any(|own| (own | lock) & 1 == 1)
     }

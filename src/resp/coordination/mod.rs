@@ -1,12 +1,13 @@
-//! The messages that a coordinator sends to the groups of a transaction that spans the partitions of a class,
-//! from feature level 4 on. `docs/internals/groups.md#transactions` describes the protocol.
+//! The messages that a coordinator (the node that runs a transaction) sends to the groups of a transaction
+//! that spans the partitions of a class, from feature level 4 on. `docs/internals/groups.md#transactions`
+//! describes the protocol.
 //!
 //! - A *part* is one group's share of a transaction: its commands, its locks and the list of all groups.
 //! - A command that needs values from other partitions, such as `RENAME`, is a *program* that runs as
 //!   numbered *steps*. The writes of a *tentative* step take effect only with the commit.
 //! - A transaction is *late* once it has made no progress for its timeout. Any node may then *take it over*
 //!   from its coordinator, and finish it.
-//! - A *barrier* is a part whose locks exclude only other transactions.
+//! - A *barrier* is a part whose locks exclude only other transactions, and not ordinary commands.
 //!
 //! ```text
 //! message   OPCODE [verb u8 · id · number u32] [extra] [body]
@@ -80,8 +81,8 @@ pub fn too_much_carried() -> String {
     )
 }
 
-/// Identifies a transaction: the node, shard and start of its coordinator, followed by an increasing number
-/// in big endian.
+/// Identifies a transaction. It names the coordinator by its node, its front end (a thread that serves
+/// clients) and its incarnation (the run of its process), and ends with an increasing number in big endian.
 pub type Id = [u8; 18];
 /// The number of leading bytes of an id that identify its coordinator.
 pub const COORDINATOR_BYTES: usize = 10;
@@ -104,10 +105,11 @@ pub enum Verb {
     Inquire,
     /// A read that lists the group's parts. The items are the id, progress, timeout and groups of each part.
     List,
-    /// Lets the sender's batches run again after they met a lock, unless `number` is 1, and reserves their
-    /// keys. The body has a frame with the locks of each waiting connection, and `extra` has the milliseconds
-    /// since the first of them began to wait. The item has a byte for each frame, which is 1 while that
-    /// connection must wait.
+    /// Sent by a front end (a thread that serves clients) after a group has refused its batch because of a
+    /// lock. Unless `number` is 1, the group runs the sender's batches again, and reserves their keys. The
+    /// body has a frame with the locks of each waiting connection, and `extra` has the milliseconds since the
+    /// first of them began to wait. The item has a byte for each frame, which is 1 while that connection must
+    /// wait.
     ///
     /// Below feature level 5, all connections wait until no lock is held, and the whole group is reserved.
     Resume,
@@ -210,7 +212,8 @@ pub struct Part<'a> {
     /// The command that the transaction's steps are derived from, if it has steps. Only the first group
     /// stores it.
     pub program: &'a [u8],
-    /// The amount that the commit adds to the group's [`balance`].
+    /// The amount that the commit adds to the group's [`balance`], a checksum by which reads detect that they
+    /// have seen only part of a transaction.
     pub amount: u64,
 }
 
@@ -287,7 +290,7 @@ pub fn frame(opcode: u8, flags: u8, args: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// A command of a batch, with the `SCOPE` that precedes it.
+/// A command of a batch, with the `SCOPE` command that precedes it and holds its user's access rules.
 #[derive(Clone, Copy, Debug)]
 pub struct Scoped<'a> {
     /// The encoded `SCOPE` and command together.

@@ -83,6 +83,7 @@ pub struct Cursor {
     pub command: Vec<u8>,
     /// The number of rows per page.
     pub count: usize,
+    /// How long the cursor is kept without being read.
     pub idle_ms_max: u64,
     pub total: Option<usize>,
     /// The rows that are yet to be sent, in RESP.

@@ -77,7 +77,7 @@ struct Span {
 enum Progress {
     /// Between two commands.
     #[default]
-    Fresh,
+    BetweenCommands,
     /// Within an inline command, whose first `scanned` bytes have no line end.
     Inline { scanned: usize },
     /// Within an array. `left` bulk strings remain, and the next begins at offset `at`.
@@ -95,7 +95,9 @@ pub struct Parser {
     /// The arguments that `replace` has rewritten. The span of such an argument has its start and end
     /// swapped. It therefore fails the ordinary bounds check, which detects it at no extra cost.
     replaced: Vec<u8>,
+    /// Whether the last command was inline, so that its spans refer to `unquoted`.
     inline: bool,
+    /// The length that exceeded a limit, after such an error.
     excess: Option<usize>,
 }
 
@@ -167,16 +169,17 @@ impl Parser {
     pub fn parse(&mut self, bytes: &[u8], limits: &Limits) -> Result<Parsed, Error> {
         debug_assert!(limits.command_bytes_max <= u32::MAX as usize / 2);
         let found = match self.progress {
-            Progress::Fresh => self.begin(bytes, limits),
+            Progress::BetweenCommands => self.begin(bytes, limits),
             Progress::Inline { scanned } => self.inline(bytes, scanned, limits),
             Progress::Array { at, left } => self.bulks(bytes, at, left, limits),
         };
         if !matches!(found, Ok(Parsed::Partial { .. })) {
-            self.progress = Progress::Fresh;
+            self.progress = Progress::BetweenCommands;
         }
         found
     }
 
+    /// Starts a new command, which is an array if it begins with `*` and otherwise inline.
     #[inline]
     fn begin(&mut self, bytes: &[u8], limits: &Limits) -> Result<Parsed, Error> {
         self.spans.clear();
@@ -197,13 +200,14 @@ impl Parser {
                     self.inline = false;
                     self.bulks(bytes, next, value as usize, limits)
                 }
-                Line::Cut => Ok(Parsed::Partial { needed: bytes.len() + 1 }),
+                Line::Incomplete => Ok(Parsed::Partial { needed: bytes.len() + 1 }),
                 Line::Bad => Err(Error::ArrayLength),
             },
             Some(_) => self.inline(bytes, 0, limits),
         }
     }
 
+    /// Parses the `left` remaining bulk strings of an array, from offset `at` on.
     #[inline]
     fn bulks(&mut self, bytes: &[u8], mut at: usize, left: usize, limits: &Limits) -> Result<Parsed, Error> {
         for left in (1..=left).rev() {
@@ -231,7 +235,7 @@ impl Parser {
                             None => end + 2,
                         }
                     }
-                    Line::Cut => bytes.len() + 1,
+                    Line::Incomplete => bytes.len() + 1,
                     Line::Bad => return Err(Error::BulkLength),
                 },
                 Some(&other) => return Err(Error::NotBulk(printable(other))),
@@ -242,6 +246,7 @@ impl Parser {
         Ok(Parsed::Command { used: at })
     }
 
+    /// Parses an inline command, whose first `scanned` bytes are known to have no line end.
     #[cold]
     fn inline(&mut self, bytes: &[u8], scanned: usize, limits: &Limits) -> Result<Parsed, Error> {
         let Some(end) = bytes[scanned..].iter().position(|b| *b == b'\n').map(|at| scanned + at) else {
@@ -283,9 +288,10 @@ impl Parser {
 /// The shortest bulk string, `$0\r\n\r\n`.
 const BULK_BYTES_MIN: usize = 6;
 
+/// The result of reading a line with a number. `next` is the offset after the line.
 enum Line {
     Number { value: i64, next: usize },
-    Cut,
+    Incomplete,
     Bad,
 }
 
@@ -309,10 +315,10 @@ fn number(bytes: &[u8], start: usize) -> Line {
         return match bytes.get(at + 1) {
             Some(b'\n') => Line::Number { value, next: at + 2 },
             Some(_) => Line::Bad,
-            None => Line::Cut,
+            None => Line::Incomplete,
         };
     }
-    Line::Cut
+    Line::Incomplete
 }
 
 /// The slow path of `number`: negative numbers, numbers of 19 digits, and invalid text.
@@ -322,7 +328,7 @@ fn unusual_number(bytes: &[u8], start: usize) -> Line {
     let Some(end) = rest.iter().take(NUMBER_BYTES_MAX + 1).position(|b| *b == b'\r') else {
         let numeric = |(i, b): (usize, &u8)| b.is_ascii_digit() || (i == 0 && *b == b'-');
         let may_be_incomplete = rest.len() <= NUMBER_BYTES_MAX && rest.iter().enumerate().all(numeric);
-        return if may_be_incomplete { Line::Cut } else { Line::Bad };
+        return if may_be_incomplete { Line::Incomplete } else { Line::Bad };
     };
     let text = &rest[..end];
     let digits = text.strip_prefix(b"-").unwrap_or(text);
@@ -332,7 +338,7 @@ fn unusual_number(bytes: &[u8], start: usize) -> Line {
     let value = std::str::from_utf8(text).ok().and_then(|t| t.parse().ok());
     match (value, rest.get(end + 1)) {
         (Some(value), Some(b'\n')) if canonical => Line::Number { value, next: start + end + 2 },
-        (Some(_), None) if canonical => Line::Cut,
+        (Some(_), None) if canonical => Line::Incomplete,
         _ => Line::Bad,
     }
 }

@@ -88,7 +88,8 @@ impl<'a> Converter<'a> {
             (major::SIMPLE, 0, 20) => self.put("false"),
             (major::SIMPLE, 0, 21) => self.put("true"),
             (major::SIMPLE, 0, 22) => self.put("null"),
-            // A lone number is a double, which the encoder has narrowed only if that loses nothing.
+            // A number outside a typed array is a double. The encoder has narrowed it only if that loses
+            // nothing.
             (major::SIMPLE, 2, bits) => self.double(float16(bits as u16)),
             (major::SIMPLE, 4, bits) => self.double(f32::from_bits(bits as u32).into()),
             (major::SIMPLE, 8, bits) => self.double(f64::from_bits(bits)),
@@ -158,7 +159,8 @@ fn shortest(bits: u16, widen: fn(u16) -> f64) -> f64 {
         return exact;
     }
     let [below, above] = [bits - 1, bits + 1].map(|neighbour| (widen(neighbour) + exact).abs() / 2.0);
-    // A number with a fraction is below 1,024, and a bfloat16 at least 1e-41.
+    // 48 decimal places are enough: a 16-bit float with a fraction is below 1,024, and the smallest bfloat16
+    // is about 1e-41.
     let scales = std::iter::successors(Some(1.0), |scale| Some(scale * 10.0)).take(48);
     let mut rounded = scales.map(|scale: f64| (exact * scale).round() / scale);
     rounded.find(|it| below < it.abs() && it.abs() < above).unwrap_or(exact)

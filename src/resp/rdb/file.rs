@@ -47,6 +47,7 @@ impl<'a> File<'a> {
         Err(Damage { offset: 0, what })
     }
 
+    /// Reads up to the next key, property or omitted record, or to the end of the file.
     pub fn advance(&mut self) -> Decoded<Next> {
         let (input, mut deadline) = (&mut self.input, None);
         loop {

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 /// Redis's own limit.
 const STRING_BYTES_MAX: u64 = 512 << 20;
+/// A long string is allocated and read in steps of this size.
 const STEP_BYTES: usize = 1 << 20;
 /// A length whose first byte is at least this stands for an encoding of a string.
 const ENCODED: u8 = 0xc0;
@@ -58,6 +59,7 @@ impl<'a> Input<'a> {
         Damage { offset: self.offset, what: what.into() }
     }
 
+    /// Counts `bytes` as allocated, and fails above `limit`.
     pub(super) fn spend(&mut self, bytes: usize) -> Decoded<()> {
         self.spent = self.spent.saturating_add(bytes as u64);
         if self.spent <= self.limit { Ok(()) } else { Err(self.damage("the value is too large")) }
@@ -105,6 +107,7 @@ impl<'a> Input<'a> {
         }
     }
 
+    /// Checks a string's length against the limits, and counts it as allocated.
     fn admit(&mut self, len: u64) -> Decoded<usize> {
         if STRING_BYTES_MAX < len {
             return Err(

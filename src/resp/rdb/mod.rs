@@ -1,11 +1,14 @@
-//! Redis's serialization: RDB files, and the payload of `DUMP` and `RESTORE`. It reads Redis 2.6 to 8.10 and Valkey, and writes for Redis 7.0.
+//! Redis's serialization: RDB files, and the payload of `DUMP` and `RESTORE`. It reads Redis 2.6 to 8.10 and
+//! Valkey, and writes for Redis 7.0.
 //!
-//! - `input`: lengths and strings. `packed`: the compact encodings within a string. `cbor`: JSON documents.
-//! - `value` and `stream` pass a value on in [`Piece`]s, so that memory does not grow with the size of a collection. [`File`] finds the keys.
-//! - [`mod@write`] is the other direction.
+//! - `input` reads lengths and strings, `packed` the compact encodings within a string (ziplists, listpacks
+//!   and intsets), and `cbor` JSON documents.
+//! - `value` and `stream` pass a value on in [`Piece`]s, so that memory does not grow with the size of a
+//!   collection. [`File`] finds the keys.
+//! - [`mod@write`] writes the format.
 //!
-//! The crate `rdb` skips streams, and `librdb` reads neither Valkey 9 nor a lone payload. Replicas run this code for `RESTORE`, so a change to
-//! what it accepts needs a new feature level.
+//! The crate `rdb` skips streams, and `librdb` reads neither Valkey 9 nor a lone payload. Replicas run this
+//! code for `RESTORE`, so a change to what it accepts needs a new feature level.
 
 mod cbor;
 mod file;
@@ -158,26 +161,35 @@ pub type Entry = (u128, Vec<Vec<u8>>);
 
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Counters {
+    /// The id of the last entry that was added.
     pub last: u128,
+    /// The highest id that was deleted.
     pub deleted_max: u128,
+    /// The number of entries that were ever added.
     pub added: u64,
 }
 
+/// A consumer group of a stream.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Group {
     pub name: Vec<u8>,
+    /// The id of the last entry that was delivered to the group.
     pub last: u128,
+    /// The number of entries that the group has read, if it is known.
     pub read: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Consumer {
     pub name: Vec<u8>,
+    /// The time of the consumer's last attempt to read or claim, in milliseconds since the Unix epoch.
     pub seen_at: u64,
+    /// The time of its last successful attempt.
     pub active_at: Option<u64>,
     pub pending: Vec<Pending>,
 }
 
+/// An entry that was delivered to a consumer but not acknowledged.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Pending {
     pub id: u128,

@@ -1,5 +1,5 @@
-//! Decodes the encodings that Redis stores within one string: LZF, listpacks, ziplists and sets of integers.
-//! `None` means that the bytes are corrupt.
+//! Decodes the *packed* encodings, which Redis stores within one string of an RDB file: LZF, listpacks,
+//! ziplists and sets of integers. `None` means that the bytes are corrupt.
 
 use bytes::Buf;
 
@@ -63,6 +63,7 @@ impl<'a> Packed<'a> {
         self.rest.is_empty()
     }
 
+    /// Reads the next element.
     pub fn word(&mut self) -> Option<Vec<u8>> {
         match self.format {
             Format::Listpack => self.of_listpack(),
@@ -94,7 +95,8 @@ impl<'a> Packed<'a> {
             0xf0 => self.rest.try_get_u32_le().ok().and_then(|len| self.text(len as usize))?,
             first => self.integer(*[2, 3, 4, 8].get(first - 0xf1)?)?,
         };
-        // Servers differ in how many bytes they take for a length just below a power of 128. The longer form begins with a 0.
+        // Skip the trailer that repeats the element's length. Servers differ in how many bytes they use for a
+        // length just below a power of 128. The longer form begins with a 0.
         let len = before - self.rest.len();
         let bytes = len.ilog2() as usize / 7 + 1 + usize::from(*self.rest.first()? == 0);
         self.rest.split_off(..bytes).map(|_| word)

@@ -11,6 +11,7 @@ use super::{Consumer, Counters, Group, Input, PIECE_WEIGHT, Pending, Piece, Sink
 use crate::read::number;
 use std::collections::BTreeMap;
 
+/// The flags of an entry.
 const DELETED: u64 = 1;
 const HAS_SHARED_FIELDS: u64 = 2;
 const PENDING_PER_PIECE: usize = 1024;
@@ -25,6 +26,8 @@ fn known(number: u64) -> Option<u64> {
 }
 
 impl Input<'_> {
+    /// Reads a stream: its nodes, its counters and its consumer groups. `kind` is the RDB type, and later
+    /// types have more fields.
     pub(super) fn stream(&mut self, kind: u8, sink: Sink<'_>) -> Decoded<()> {
         let mut found = Counters::default();
         (0..self.length()?).try_for_each(|_| self.node(&mut found, sink))?;
@@ -47,12 +50,15 @@ impl Input<'_> {
         Ok(id(self.length()?, self.length()?))
     }
 
+    /// Reads the next element of a node as a number.
     fn integer(&mut self, packed: &mut Packed<'_>) -> Decoded<u64> {
         let parsed = packed.word().and_then(|word| number::<i64>(&word));
         self.spend(8)?;
         parsed.map(|it| it as u64).ok_or_else(|| self.damage("a stream entry lacks a number"))
     }
 
+    /// Reads one node, and passes its live entries to `sink`. `found` tracks the last id and the number of
+    /// entries so far.
     fn node(&mut self, found: &mut Counters, sink: Sink<'_>) -> Decoded<()> {
         let base =
             self.string()?.try_into().map_err(|_| self.damage("a stream id does not have 16 bytes"))?;
@@ -92,6 +98,7 @@ impl Input<'_> {
         Ok(())
     }
 
+    /// Reads one consumer group: first all its pending entries, and then the consumers that own them.
     fn group(&mut self, kind: u8, sink: Sink<'_>) -> Decoded<()> {
         let (name, last) = (self.string()?, self.id()?);
         let group = Group {

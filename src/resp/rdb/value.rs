@@ -1,4 +1,6 @@
-//! Reads one RDB value of any type but a stream, and passes it on in pieces of bounded size.
+//! Reads one RDB value of any type but a stream, and passes it on in pieces of bounded size. A *word* is one
+//! string of an element, such as a field's name or its value. A *packed* value keeps all its words in one
+//! string, as a listpack, ziplist or intset.
 
 use super::Collection::{self, Hash, List, Set, SortedSet};
 use super::input::Decoded;
@@ -18,6 +20,7 @@ struct Elements<'s> {
     expiring: Vec<ExpiringField>,
     /// The approximate memory of `words` and `expiring`, in bytes.
     weight: usize,
+    /// Whether a field's expiry time was dropped, because the feature level does not support it.
     has_lost_deadlines: bool,
     /// The deadlines of `code::HASH_EXPIRING` are relative to this one.
     earliest: u64,
@@ -30,6 +33,8 @@ impl Elements<'_> {
         self.words.extend(words);
     }
 
+    /// Adds the weight of `words` to the current piece. If they would make it too heavy, passes that piece on
+    /// first.
     fn reserve(&mut self, words: &[Vec<u8>]) {
         let weight: usize = words.iter().map(|word| WORD_WEIGHT + word.len()).sum();
         if PIECE_WEIGHT < self.weight + weight {
@@ -80,6 +85,7 @@ impl Elements<'_> {
     }
 }
 
+/// The nine-letter name that Redis encodes in the id of a module type.
 pub(super) fn module_name(id: u64) -> String {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at)) as usize & 63])).collect()
@@ -149,6 +155,8 @@ impl Input<'_> {
         Ok(())
     }
 
+    /// Reads one element of a collection that is not packed as a whole. In a list, the element may be a
+    /// packed node.
     fn element(&mut self, kind: u8, elements: &mut Elements<'_>) -> Decoded<()> {
         const PLAIN_NODE: u64 = 1;
         match kind {
@@ -184,9 +192,11 @@ impl Input<'_> {
         Ok(())
     }
 
-    /// A hash of Redis 8.10 whose field names come before all values, or are shared within the file. A listpack of values begins with an id.
+    /// Reads a hash that uses a template of Redis 8.10, which is a list of field names. The names either
+    /// precede all values, or are shared within the file and identified by an id. A listpack of values begins
+    /// with such an id.
     fn template_hash(&mut self, kind: u8, elements: &mut Elements<'_>) -> Decoded<()> {
-        let own = match kind {
+        let inline_names = match kind {
             code::HASH_TEMPLATE_LISTPACK | code::HASH_TEMPLATE => Some(self.field_names()?),
             _ => None,
         };
@@ -195,9 +205,9 @@ impl Input<'_> {
         let mut packed = bytes.as_ref().map(|bytes| self.unpack(Format::Listpack, bytes)).transpose()?;
         let id = match &mut packed {
             Some(packed) => number(&self.word(packed)?),
-            None => own.is_none().then(|| self.length()).transpose()?,
+            None => inline_names.is_none().then(|| self.length()).transpose()?,
         };
-        let names = own.or_else(|| self.templates.get(&id?).cloned());
+        let names = inline_names.or_else(|| self.templates.get(&id?).cloned());
         for name in names.ok_or_else(|| self.damage("a hash refers to an unknown template"))?.iter() {
             let value = match &mut packed {
                 Some(packed) => self.word(packed)?,

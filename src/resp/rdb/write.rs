@@ -1,5 +1,6 @@
-//! Writes RDB values in their oldest encodings, which the widest range of servers can read. A server packs
-//! small values when it loads them.
+//! Writes RDB values in their oldest encodings, which the widest range of servers can read. A server converts
+//! small values to its compact encodings when it loads them. A *word* is one string, and a *node* is a
+//! listpack that holds some entries of a stream.
 
 use super::packed::back_length_bytes;
 use super::{CRC, Collection, Consumer, Counters, Entry, Group, JSON_MODULE, Key, code};
@@ -72,8 +73,8 @@ impl Value {
         value
     }
 
-    /// A hash of `len` fields, of which the first expires at `earliest`. It needs Redis 7.4. The caller adds each with `field_deadline`,
-    /// its name and its value.
+    /// Begins a hash of `len` fields, of which the first expires at `earliest`. It needs Redis 7.4. For each
+    /// field, the caller then writes `field_deadline`, the name and the value.
     pub fn expiring_hash(earliest: u64, len: usize) -> Value {
         let mut value = Value::new(vec![code::HASH_EXPIRING]);
         value.bytes.put_u64_le(earliest);
@@ -236,6 +237,7 @@ struct Listpack {
 }
 
 impl Listpack {
+    /// Appends an element, followed by the trailer that repeats its length.
     fn element(&mut self, header: &[u8], body: &[u8]) {
         let len = header.len() + body.len();
         let count = back_length_bytes(len);
@@ -255,6 +257,7 @@ impl Listpack {
         }
     }
 
+    /// Appends a stream entry, with its id relative to `base`, the node's id.
     fn entry(&mut self, base: u128, (id, words): &Entry) {
         let (ms, sequence) = (((id >> 64) - (base >> 64)) as u64, (*id as u64).wrapping_sub(base as u64));
         [0, ms, sequence, words.len() as u64 / 2].into_iter().for_each(|number| self.integer(number));
@@ -267,6 +270,7 @@ impl Listpack {
         self.integer(4 + words.len() as u64);
     }
 
+    /// Returns the complete listpack of a node with this many entries.
     fn finish(self, entries: u64) -> Vec<u8> {
         let mut header = Listpack::default();
         [entries, 0, 0, 0].into_iter().for_each(|number| header.integer(number));

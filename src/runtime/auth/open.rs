@@ -1,4 +1,4 @@
-//! [`Open`]: the agent that verifies ("opens") incoming frames and hands their messages to the replica. A *frame* is a batch of messages under one MAC, and a *link* is one connection to a peer.
+//! [`Open`]: the agent that verifies ("opens") incoming frames and hands their messages to the replica. A *frame* is a batch of messages under one MAC, and a *link* is one connection to a peer. An *agent* is a pipeline stage, which does a bounded amount of work in each *turn*.
 
 use super::{PEERS_MAX, SignatureVerifier};
 use crate::io::agent::FULL_PAUSE;
@@ -51,6 +51,7 @@ pub struct Open {
 
 struct Link {
     id: LinkId,
+    /// The link's receiving keys and frame counters.
     opener: Opener,
 }
 
@@ -102,7 +103,7 @@ impl Open {
         self.verifier = verifier;
         self
     }
-    /// Also runs the tasks of the replica's consensus cores, in order.
+    /// Makes this agent also run the expensive computations of the replica's consensus cores, in order.
     #[must_use]
     pub fn computing(mut self, tasks: Consumer<Task>, results: Producer<Task>) -> Open {
         self.tasks = Some((tasks, results));

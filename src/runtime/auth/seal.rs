@@ -1,4 +1,4 @@
-//! [`Seal`]: the agent that packs the replica's outgoing messages into authenticated frames, and hands them to the network's sender. It makes one frame per turn for each peer and priority. A *link* is one connection to a peer.
+//! [`Seal`]: the agent that packs ("seals") the replica's outgoing messages into authenticated frames, and hands them to the network's sender. An *agent* is a pipeline stage, which does a bounded amount of work in each *turn*. This one makes one frame per turn for each peer and priority (urgent or bulk). A *link* is one connection to a peer.
 //!
 //! This is the only place where messages for a peer are dropped. After it, every frame is numbered, and a gap
 //! would close the link. So it bounds the queue for each peer (`queue_bytes_max`), which is the bytes sealed
@@ -9,7 +9,7 @@
 //! has waiting, the further it may exceed the limit, by up to a quarter. A group that fills the queue alone
 //! stops at the limit, and leaves space for the others.
 //!
-//! A reply that exceeds a frame waits outside the queue, and enters it in parts as the link drains.
+//! A reply that exceeds a frame is *held* outside the queue, and enters it in parts as the link drains.
 
 use super::PEERS_MAX;
 use super::shares::Shares;
@@ -75,7 +75,7 @@ pub struct Seal {
     /// The peers that have or had a link, in ascending order of id.
     peers: Vec<Peer>,
     /// Each peer's index in `peers`, by id.
-    places: [Option<u8>; PEERS_MAX],
+    indexes: [Option<u8>; PEERS_MAX],
     /// Something is waiting for space, so the next turn has work even without new input.
     unfinished: bool,
     /// Whether some link may hold replies.
@@ -83,6 +83,7 @@ pub struct Seal {
     /// When the next keep-alive is due, or an earlier time.
     due: Option<Instant>,
     counters: Counters,
+    /// The bodies that were last encrypted in this turn, for reuse in the frames to other peers.
     shared: SharedBodies,
     renewal: Renewal,
 }
@@ -91,11 +92,12 @@ struct Peer {
     id: NodeId,
     peer_counters: PeerCounters,
     link: Option<Link>,
-    /// Bytes handed to the sender, over all links. Invariant: at least `peer_counters.left`.
+    /// Bytes handed to the sender, over all links. Invariant: at least `peer_counters.left`, the bytes that
+    /// the sender has sent or discarded.
     sealed_bytes: u64,
     /// A message was dropped since `lost` was last incremented.
     dropping: bool,
-    /// `None` while only group 1 has sent to this peer.
+    /// Each group's part of the queued bytes. `None` while only group 1 has sent to this peer.
     shares: Option<Shares>,
     /// How often keys were renewed, over all links and priorities.
     renewals: u64,
@@ -104,7 +106,8 @@ struct Peer {
 struct Link {
     id: LinkId,
     sealer: Sealer,
-    spoke: Instant,
+    /// When the last frame was sealed.
+    last_sealed_at: Instant,
     /// The remaining lifetime of each priority's keys.
     budgets: [KeyBudget; 2],
     renewal: Renewal,
@@ -153,7 +156,7 @@ impl Seal {
         out: Producer<SealedFrame>,
         peer_counters: BTreeMap<NodeId, PeerCounters>,
     ) -> Seal {
-        let (places, peers) = ([None; PEERS_MAX], Vec::new());
+        let (indexes, peers) = ([None; PEERS_MAX], Vec::new());
         let (unfinished, counters) = (false, Counters::default());
         let renewal = Renewal::DEFAULT;
         Seal {
@@ -163,7 +166,7 @@ impl Seal {
             out,
             peer_counters,
             peers,
-            places,
+            indexes,
             unfinished,
             has_held: false,
             due: None,
@@ -208,15 +211,21 @@ impl Seal {
         while let Some(change) = self.links.pop() {
             done += 1;
             let (SealLink::Up { peer, .. } | SealLink::Down { peer, .. }) = &change;
-            let Some(place) = self.place_of(*peer) else { continue };
-            let peer = &mut self.peers[place];
+            let Some(index) = self.index_of(*peer) else { continue };
+            let peer = &mut self.peers[index];
             match change {
                 SealLink::Up { link, keys, .. } => {
                     let mut sealer = Sealer::new(self.settings.node, keys);
                     sealer.allow(peer.id);
                     let (renewal, budgets) = (self.renewal, [self.renewal.budget(now); 2]);
-                    peer.link =
-                        Some(Link { id: link, sealer, spoke: now, budgets, renewal, held: VecDeque::new() });
+                    peer.link = Some(Link {
+                        id: link,
+                        sealer,
+                        last_sealed_at: now,
+                        budgets,
+                        renewal,
+                        held: VecDeque::new(),
+                    });
                     self.due = Some(now);
                 }
                 SealLink::Down { link, .. } => {
@@ -231,14 +240,14 @@ impl Seal {
 
     /// Returns a peer's index in `peers`, adding it if necessary, because members can join while this node
     /// runs.
-    fn place_of(&mut self, id: NodeId) -> Option<usize> {
-        if let Some(place) = self.places[usize::from(id.0)] {
-            return Some(place.into());
+    fn index_of(&mut self, id: NodeId) -> Option<usize> {
+        if let Some(index) = self.indexes[usize::from(id.0)] {
+            return Some(index.into());
         }
         let peer_counters = self.peer_counters.get(&id)?.clone();
-        let place = self.peers.partition_point(|peer| peer.id < id);
+        let index = self.peers.partition_point(|peer| peer.id < id);
         self.peers.insert(
-            place,
+            index,
             Peer {
                 id,
                 peer_counters,
@@ -249,19 +258,19 @@ impl Seal {
                 renewals: 0,
             },
         );
-        for (place, peer) in self.peers.iter().enumerate() {
-            self.places[usize::from(peer.id.0)] = Some(place as u8);
+        for (index, peer) in self.peers.iter().enumerate() {
+            self.indexes[usize::from(peer.id.0)] = Some(index as u8);
         }
-        Some(place)
+        Some(index)
     }
 
     /// Holds a reply that must be sent in parts, or that must not overtake such a reply, because the receiver
     /// would then abandon the earlier batch. Returns whether the reply was consumed.
     fn hold(&mut self, &Outgoing { to, group, .. }: &Outgoing, reply: &Reply) -> bool {
         let is_long = FORWARDED_REPLIES_MAX < reply.body.len() && !is_client(to);
-        let place =
-            self.places[usize::from(to.0)].filter(|_| is_long || self.has_held && !reply.body.is_empty());
-        let Some(Link { held, .. }) = place.and_then(|place| self.peers[usize::from(place)].link.as_mut())
+        let index =
+            self.indexes[usize::from(to.0)].filter(|_| is_long || self.has_held && !reply.body.is_empty());
+        let Some(Link { held, .. }) = index.and_then(|index| self.peers[usize::from(index)].link.as_mut())
         else {
             return false;
         };
@@ -289,8 +298,8 @@ impl Seal {
         let window = HELD_WINDOW_BYTES.min(self.settings.queue_bytes_max / 4) as u64;
         let mut done = 0;
         self.has_held = false;
-        for place in 0..self.peers.len() {
-            let peer = &mut self.peers[place];
+        for index in 0..self.peers.len() {
+            let peer = &mut self.peers[index];
             let (to, has_space) = (peer.id, peer.waiting_bytes() < window && self.out.space() != 0);
             let Some(Link { held, .. }) = &mut peer.link else { continue };
             self.has_held |= !held.is_empty();
@@ -309,13 +318,14 @@ impl Seal {
         done
     }
 
+    /// Adds a message to its peer's next frame, or drops it if the peer has no link or its queue is full.
     #[inline(always)]
     fn take(&mut self, now: Instant, outgoing: &Outgoing) {
-        let Some(place) = self.places[usize::from(outgoing.to.0)] else {
+        let Some(index) = self.indexes[usize::from(outgoing.to.0)] else {
             self.counters.unlinked += 1;
             return;
         };
-        let peer = &mut self.peers[usize::from(place)];
+        let peer = &mut self.peers[usize::from(index)];
         let mut priority = Priority::of(&outgoing.message);
         let (waiting, share) = (peer.waiting_bytes(), peer.share_of(outgoing.group));
         let Some(link) = &mut peer.link else {
@@ -323,7 +333,8 @@ impl Seal {
             return;
         };
         let more = if priority == Priority::Urgent { URGENT_BYTES_MORE } else { 0 };
-        // A heartbeat stays behind its own group's entries only.
+        // // A message that must not overtake entries, such as a heartbeat, joins the bulk queue if its own
+        // group has bulk data waiting there.
         let bulk_waits =
             share.map_or(0 < waiting || 0 < link.sealer.waiting(Priority::Bulk), |share| 0 < share);
         if bulk_waits && Priority::must_follow_bulk(&outgoing.message) {
@@ -362,11 +373,12 @@ impl Seal {
     fn hand_over(&mut self, now: Instant) -> usize {
         let (mut done, mut due, mut unfinished) = (0, None, false);
         for peer in &mut self.peers {
-            done += usize::from(peer.tell_lost(self.settings.queue_bytes_max));
+            done += usize::from(peer.report_drops(self.settings.queue_bytes_max));
             unfinished |= peer.dropping;
             for priority in Priority::ALL {
                 let Some(link) = &peer.link else { continue };
-                let quiet = priority == Priority::Urgent && link.spoke.after(self.settings.keep_alive) <= now;
+                let quiet = priority == Priority::Urgent
+                    && link.last_sealed_at.after(self.settings.keep_alive) <= now;
                 if 0 < link.sealer.waiting(priority) || quiet || peer.must_renew(priority, now) {
                     if self.out.space() == 0 {
                         unfinished = true;
@@ -376,7 +388,7 @@ impl Seal {
                     done += 1;
                 }
             }
-            let next = peer.link.as_ref().map(|link| link.spoke.after(self.settings.keep_alive));
+            let next = peer.link.as_ref().map(|link| link.last_sealed_at.after(self.settings.keep_alive));
             due = due.into_iter().chain(next).min();
         }
         (self.due, self.unfinished) =
@@ -404,7 +416,7 @@ fn seal(
     }
     let sealed = link.sealer.seal_sharing(priority, shared);
     budget.bytes = budget.bytes.saturating_sub(sealed.bytes as u64);
-    link.spoke = now;
+    link.last_sealed_at = now;
     peer.sealed_bytes += sealed.bytes as u64;
     counters.frames += 1;
     counters.bytes += sealed.bytes as u64;
@@ -414,7 +426,7 @@ fn seal(
 }
 
 impl Peer {
-    /// Whether the keys of a lane are used up.
+    /// Whether the keys of this priority have reached their limit of age or bytes.
     fn must_renew(&self, priority: Priority, now: Instant) -> bool {
         let budget = self.link.as_ref().map(|link| link.budgets[priority as usize]);
         budget.is_some_and(|left| left.bytes == 0 || left.until <= now)
@@ -439,9 +451,9 @@ impl Peer {
         shares.release(if end <= left { u64::MAX } else { left });
         Some(shares.of(group))
     }
-    /// Increments `lost` if a drop is due to be reported, and returns whether it did. The replica runs before
-    /// this agent, and so needs another pass to see it.
-    fn tell_lost(&mut self, queue_bytes_max: usize) -> bool {
+    /// Increments `lost` if a drop is due to be reported, and returns whether it did. That counts as work,
+    /// because the replica runs before this agent, and needs another pass of the thread's loop to see it.
+    fn report_drops(&mut self, queue_bytes_max: usize) -> bool {
         let tells = self.dropping && self.waiting_bytes() <= queue_bytes_max as u64 / 2;
         if tells {
             self.dropping = false;
@@ -694,7 +706,7 @@ mod tests {
                     .for_each(|peer| [bulk(1000), urgent(term)].into_iter().for_each(|it| rig.say(peer, it)));
                 rig.seal.turn(Instant::ZERO);
             }
-            let renewals = |rig: &Rig| [0, 1].map(|place| rig.seal.peers[place].renewals);
+            let renewals = |rig: &Rig| [0, 1].map(|index| rig.seal.peers[index].renewals);
             assert_eq!(renewals(&rig), [3, 3]);
             rig.seal.turn(Instant::ZERO.after(10 * KEEP_ALIVE));
             assert_eq!(renewals(&rig), [5, 5], "both lanes are renewed, although they are idle");

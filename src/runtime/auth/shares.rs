@@ -3,13 +3,15 @@
 use quorate_core::base::{GROUP_ONE, GroupId, SortedMap};
 use std::collections::VecDeque;
 
-/// Positions count the bytes that were queued for the peer since the node started. The link sends urgent frames out of order, so a share
-/// can end a few bytes early or late.
+/// Each group's *share*: its bytes in one peer's queue.
+///
+/// A *position* is an offset in all bytes that were queued for the peer since the node started. Urgent frames
+/// are sent out of order, so a share can be released a few bytes early or late.
 #[derive(Default)]
 pub(super) struct Shares {
     /// Runs of one group's messages, oldest first: the position of the run's end, the group, and the run's bytes.
     runs: VecDeque<(u64, GroupId, u64)>,
-    /// The sums of `runs`. It has no zeros.
+    /// Each group's total in `runs`. A group without bytes has no entry.
     groups: SortedMap<GroupId, u64>,
 }
 

@@ -1,10 +1,10 @@
 //! [`SignatureVerifier`]: verifies signatures before the replica sees them, if authentication has a CPU core of its own.
 //!
-//! It verifies the signatures that every batch costs, which are those of the batches' submitters. Each valid
-//! signature is noted beside the message ([`Check`](quorate_core::crypto::Check)), together with the key that
-//! was used. The replica skips its own verification only if that is the signer's current key. So it reaches
-//! the same results with and without this verifier. An invalid signature is not noted, and the replica
-//! detects the fault itself.
+//! It verifies the one signature that every batch has, which is its submitter's. Each valid signature is
+//! noted beside the message ([`Check`](quorate_core::crypto::Check)), together with the key that was used.
+//! The replica skips its own verification only if that is the signer's current key. So it reaches the same
+//! results with and without this verifier. An invalid signature is not noted, and the replica detects the
+//! fault itself.
 
 use quorate_catalog::{Class, Placement};
 use quorate_consensus::registry;
@@ -76,6 +76,7 @@ impl SignatureVerifier {
         }
         signed.len()
     }
+    /// Whether to pass this sender's message on unverified. If so, counts it off `skipped`.
     fn skips(&mut self, node: NodeId) -> bool {
         self.skipped.get_mut(&node).filter(|left| **left != 0).map(|left| *left -= 1).is_some()
     }

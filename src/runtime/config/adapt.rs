@@ -16,19 +16,21 @@ pub struct Adapt {
     pub view_timeout_min: Duration,
     /// The longest adapted timeout. Invariant: with `timeouts`, at least both minimums.
     pub timeout_max: Duration,
-    /// Whether leaders follow the load.
+    /// Whether leadership moves to the member that gives the clients the lowest latency.
     pub leaders: bool,
     /// Whether the load forecast includes a trend.
     pub has_trend: bool,
     /// The minimum time for which a node leads a group before it hands it on.
     pub cooldown: Duration,
-    /// Whether a non-member sends bounded and local reads to the nearest replica.
+    /// Whether a node that is not a member of a group sends its bounded-staleness and local reads to the
+    /// nearest replica.
     pub reads: bool,
-    /// The name of a fixed batch setting, or `bandit`.
+    /// How writes are batched: the name of a fixed setting, or `bandit`, which tries those settings and keeps
+    /// the best.
     pub batching: &'static str,
     /// Whether the node takes part in permitted protocol switches.
     pub protocol: bool,
-    /// The time over which evidence for a switch is collected.
+    /// The time over which evidence for a protocol switch is collected.
     pub protocol_window: Duration,
 }
 

@@ -24,7 +24,8 @@ impl Resolved {
         if let Some(operator) = self.cluster.operator.filter(|_| has_operator) {
             settings.extend_from_slice(&operator.0);
         }
-        // Clusters of release 0.1.0 keep their fingerprint.
+        // // The first feature level adds nothing, so that the data directories of clusters created at that
+        // level still match.
         if self.cluster.initial_level != level::FIRST {
             settings.extend_from_slice(b"level");
             settings.extend_from_slice(&self.cluster.initial_level.to_le_bytes());
@@ -68,7 +69,8 @@ impl Resolved {
     /// Appends the settings of Byzantine-tolerant classes if the default class has another protocol. Such
     /// classes may be created at any time.
     fn put_byzantine_settings(&self, out: &mut Vec<u8>) {
-        // Older clusters keep their fingerprint. None of them has `verify` without a Byzantine-tolerant default group.
+        // // Clusters created below the level `GROUPS` add nothing, so that their fingerprint stays. The
+        // exception is `verify` with a crash-tolerant default class, which none of them began with.
         let is_verify_new = self.group.verify && !self.group.protocol.capabilities().is_byzantine();
         if self.cluster.initial_level < level::GROUPS && !is_verify_new {
             return;

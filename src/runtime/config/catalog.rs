@@ -15,6 +15,7 @@ impl Resolved {
         catalog
     }
 
+    /// Version 0 of the catalog without its threshold keys (dealings).
     pub(super) fn undealt_catalog(&self) -> Catalog {
         let cluster = &self.cluster;
         Catalog {

@@ -42,8 +42,8 @@ pub struct Cluster {
     pub clients: Vec<NativeClient>,
     /// This node itself, if it joined later.
     pub joined: Option<Member>,
-    /// The generation of this node's id (`MemberId`), which tells it apart from earlier nodes at the position
-    /// in `joined`. 0 for an initial member.
+    /// The generation of this node's id (`MemberId`), which tells it apart from earlier nodes that had the
+    /// same number (position) as `joined`. 0 for an initial member.
     pub joined_generation: u32,
     /// The region of `joined`.
     pub joined_region: Option<String>,
@@ -54,7 +54,8 @@ pub struct Cluster {
     pub operator: Option<VerifyingKey>,
     /// `cluster.zero_trust`: the key that verifies admin tokens, if the cluster began with zero trust.
     pub token_key: Option<VerifyingKey>,
-    /// `cluster.policies`, and the named nodes that `groups` implies.
+    /// The policies with which the cluster began: those in `cluster.policies`, and the confinement of classes
+    /// to the nodes that `groups` names.
     pub policies: InitialPolicies,
     /// Whether key exchanges and signatures combine classical and post-quantum algorithms.
     pub post_quantum: bool,

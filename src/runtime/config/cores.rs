@@ -3,8 +3,8 @@
 use quorate_core::base::Arrange;
 use quorate_core::limits::CORES_MAX;
 
-/// A stage of the data plane, which one agent implements. The variants are in the order in which data passes
-/// through them.
+/// A stage of the data plane, which is the path of requests through a node. Each is implemented by one
+/// *agent*. The variants are in the order in which data passes through them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Role {
     /// Receives from peers.

@@ -10,6 +10,7 @@ use quorate_core::crypto::threshold::Dealing;
 
 /// The name of the setting.
 pub const KEY: &str = "cluster.dealings";
+/// The remedy in errors about this setting.
 const CURE: &str = "copy it from another node's configuration; `quorate init` wrote it";
 
 impl Layers {

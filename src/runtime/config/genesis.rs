@@ -1,12 +1,11 @@
-//! [`Genesis`]: the settings that define a cluster, as written. Continuous backups store it as JSON, so its fields never change.
+//! [`Genesis`]: the settings that define a cluster, as written in its configuration. Continuous backups store it as JSON, so its fields never change.
 
 use super::layers::{Setting, WrittenMember};
 use super::{ConfigError, Layers, MEMBER_FILE, Origin, Resolved, knobs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The part of a configuration that determines the initial state of each group. Its only keys are public
-/// ones.
+/// The part of a configuration that determines the initial state of each group. It contains no secrets.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Genesis {
     settings: BTreeMap<String, String>,
@@ -37,8 +36,8 @@ impl Genesis {
     /// A configuration with the same groups. Only a restore uses it.
     pub fn resolve(&self) -> Result<Resolved, ConfigError> {
         const ORIGIN: &str = "the backup";
-        // A node that has rejoined shares its addresses with an initial member, which is allowed only in this
-        // file.
+        // // A node that has rejoined shares its addresses with an initial member. Only `MEMBER_FILE` may say
+        // so, so the tables claim to come from there.
         let origin = || Origin::File { path: MEMBER_FILE.into(), line: 0 };
         let table = |texts: &BTreeMap<String, String>| {
             let keys = texts
@@ -49,7 +48,7 @@ impl Genesis {
         let [members, joined, clients, groups] =
             self.tables.each_ref().map(|all| all.iter().map(table).collect());
         let mut layers = Layers { members, joined, clients, groups, ..Layers::default() };
-        // No node runs with it.
+        // // These placeholders only satisfy the validation, because no node runs with this configuration.
         let unused = [("node.dir", "/nonexistent"), ("client.insecure", "true")];
         for (key, text) in self.settings.iter().map(|(key, text)| (&key[..], &text[..])).chain(unused) {
             layers.add_flag(ORIGIN, key, text)?;

@@ -17,7 +17,8 @@ use quorate_core::base::{NodeId, NodeSet, level};
 use quorate_core::limits::NODES_MAX;
 
 impl Layers {
-    /// Reads each table on its own. `check_groups` checks them against each other and the cluster.
+    /// Reads each table into a class definition, and chooses its members from `nodes`. `check_groups` checks
+    /// the definitions against each other and the cluster.
     pub(super) fn definitions(
         &self,
         regions: &Regions,
@@ -57,7 +58,7 @@ impl Layers {
         change::check_genesis(&config.default_class(), &config.cluster.groups).map_err(|(index, error)| {
             let text = error.to_string();
             let (cause, cure) = text.split_once("; ").unwrap_or((&text, "change it"));
-            // The usual advice is for a running cluster.
+            // // These errors usually suggest dropping a class, which applies only to a running cluster.
             let cure = match error {
                 ChangeError::NameTaken(_) => "choose another name",
                 ChangeError::PrefixTaken { .. } => "choose another prefix",
@@ -67,7 +68,8 @@ impl Layers {
         })
     }
 
-    /// Refuses a prefix with a trailing star, unless an earlier release may have accepted it for this cluster or the one that it restores.
+    /// Refuses a prefix that ends in `*`. A cluster that was created below feature level 6, or restored from
+    /// a backup, may already have such a prefix, and is not checked.
     pub(super) fn check_prefixes(
         &self,
         initial_level: u64,
@@ -118,6 +120,7 @@ fn definition(table: &WrittenMember) -> Result<Definition, ConfigError> {
     })
 }
 
+/// Parses the value of `key` in a class's table, if it is set.
 pub(super) fn optional<T>(
     table: &WrittenMember,
     key: &str,

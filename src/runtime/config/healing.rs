@@ -7,7 +7,7 @@ use super::layers::Layers;
 use quorate_core::base::level;
 use std::time::Duration;
 
-/// How far the cluster responds by itself.
+/// How far the cluster responds to faults by itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HealingMode {
     /// It does nothing.

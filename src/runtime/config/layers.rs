@@ -24,7 +24,7 @@ pub struct Setting {
     pub origin: Origin,
 }
 
-/// The table of a member, client or class as written, not yet validated.
+/// One TOML table of a member, a client or a class, as written and not yet validated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WrittenMember {
     /// The table's values, by key.
@@ -191,7 +191,8 @@ impl Source<'_> {
         let line = 1 + self.text.as_bytes().iter().take(span.start).filter(|b| **b == b'\n').count();
         Origin::File { path: self.path.to_owned(), line }
     }
-    /// The parser's message, unless the line shows a cause that the parser would misname. The line may hold a password, so it is not quoted.
+    /// Builds the error for invalid TOML. It has the parser's message, unless the line shows a cause that the
+    /// parser would misname. The line may hold a password, so it is not quoted.
     fn syntax(&self, error: &toml::de::Error) -> ConfigError {
         let span = error.span().unwrap_or(0..0);
         let before = &self.text.as_bytes()[..span.start.min(self.text.len())];

@@ -52,7 +52,8 @@ pub struct Resolved {
     pub log_lines: LogLines,
     /// The settings that are not left to their defaults, for diagnostics and backups.
     pub explicit_settings: ExplicitSettings,
-    /// What a continuous backup records, so that a restore can derive the first state of each group.
+    /// The settings that a continuous backup records, so that a restore can derive the first state of each
+    /// group.
     pub genesis: super::Genesis,
 }
 
@@ -60,7 +61,7 @@ pub struct Resolved {
 pub type ExplicitSettings = Vec<(String, String)>;
 
 impl Resolved {
-    /// This node's id in the cluster, of which `node.id` is the position.
+    /// This node's full id in the cluster. `node.id` holds only its position, from 1 to 63.
     pub fn member_id(&self) -> MemberId {
         MemberId::at(self.node.id, self.cluster.joined_generation).expect("checked when resolved")
     }
@@ -304,8 +305,8 @@ pub struct Times {
     pub answer_within: Duration,
     /// How long a graceful shutdown may take before the remaining commands get errors.
     pub drain_within: Duration,
-    /// The values that replace `write_wait` and `answer_within` for an asynchronous protocol. Each is `None`
-    /// if its setting was set explicitly.
+    /// The longer defaults of `write_wait` and `answer_within`, in that order, for an asynchronous protocol.
+    /// Each is `None` if its setting was set explicitly.
     pub asynchronous: [Option<Duration>; 2],
 }
 

@@ -13,7 +13,7 @@ impl Resolved {
         self.protocol_settings().of_class(self.group.protocol, self.cluster.initial_level)
     }
 
-    /// The settings of the group's protocol.
+    /// The settings from which a group's consensus protocol derives its options.
     pub fn protocol_settings(&self) -> Settings {
         let group = &self.group;
         Settings {
@@ -56,7 +56,8 @@ impl Resolved {
             unapplied_bytes_max: raft.tail_bytes.max(raft::Options::default().unapplied_bytes_max),
             trailing_entries: raft.snapshot_keep.max(1),
             chunk_bytes_max: raft.snapshot_piece_bytes,
-            // With a smaller window than the log's, a follower on a WAN would need one snapshot after another.
+            // // If snapshot chunks had a smaller window than log entries, the log could outrun the snapshot,
+            // and a follower on a WAN would need one snapshot after another.
             chunk_window_bytes_max: chunk_window,
             in_flight_chunk_bytes_max: 2 * chunk_window,
             ..raft::Options::default()

@@ -70,7 +70,7 @@ impl Layers {
         Ok(names)
     }
 
-    /// The same as `resolve`, but threshold keys may be missing.
+    /// Like `resolve`, but the threshold keys (`cluster.dealings`) may be missing.
     pub fn resolve_undealt(&self) -> Result<Resolved, ConfigError> {
         let cluster = self.cluster()?;
         let node = self.node(&cluster)?;
@@ -508,7 +508,8 @@ impl Layers {
             bad_of(knobs::JOINED_KEY, "id", id, "ids are 1 to 4294967295", "set it to node.id")
         })?;
         let member = written.resolve_at(id.position())?;
-        // A node of a later generation succeeds an initial member that has left, perhaps at the same address.
+        // // A node that reuses an initial member's position, with a later generation, succeeds that member
+        // and may have its addresses. A node that has rejoined may have any member's.
         let has_rejoined = matches!(&written.keys["id"].origin, Origin::File { path, .. } if path.ends_with(super::MEMBER_FILE));
         let mut others =
             members.iter().filter(|other| !has_rejoined && (id.generation() == 0 || other.id != member.id));
@@ -525,6 +526,7 @@ impl Layers {
         }
     }
 
+    /// The key in `cluster.zero_trust`, which verifies the operator's admin tokens.
     fn token_key(
         &self,
         operator: Option<VerifyingKey>,
@@ -617,6 +619,7 @@ impl Layers {
     fn origin(&self, key: &str) -> Origin {
         self.settings.get(key).map_or(Origin::Default, |s| s.origin.clone())
     }
+    /// The error for a setting's value. `limit` is the rule that the value breaks, and `cure` the remedy.
     pub(super) fn bad(&self, key: &str, limit: String, cure: &str) -> ConfigError {
         let shown = match knobs::find(key) {
             Some(knob) if knob.secret => "(hidden)".to_owned(),
@@ -631,6 +634,7 @@ impl Layers {
             cure: format!("set it in the file, with QUORATE_{variable}, or with --set {key}=VALUE"),
         }
     }
+    /// Checks that a parsed value is from `min` to `max`. `form` formats those limits for the error.
     fn within(
         &self,
         key: &str,
@@ -672,6 +676,7 @@ impl Layers {
     pub(super) fn boolean(&self, key: &str) -> Result<bool, ConfigError> {
         units::boolean(&self.text(key).unwrap_or_default()).map_err(|why| self.bad(key, why.cause, &why.cure))
     }
+    /// The value of a setting that must be one of a few words.
     pub(super) fn word(&self, key: &str) -> Result<&'static str, ConfigError> {
         let Some(Kind::OneOf(words)) = knobs::find(key).map(|k| k.kind) else {
             unreachable!("{key} is a word")
@@ -824,6 +829,7 @@ fn bad_member(name: &str, setting: &Setting, limit: &str, cure: &str) -> ConfigE
 fn bad_client(name: &str, setting: &Setting, limit: &str, cure: &str) -> ConfigError {
     bad_of(super::knobs::CLIENTS_KEY, name, setting, limit, cure)
 }
+/// The error for the key `name` in a table of the TOML array `array`.
 pub(super) fn bad_of(array: &str, name: &str, setting: &Setting, limit: &str, cure: &str) -> ConfigError {
     BadValue {
         origin: setting.origin.clone(),

@@ -156,7 +156,8 @@ struct Number<'a> {
 }
 
 impl<'a> Number<'a> {
-    /// Splits the number off the start of `text`. `form` is the advice for a text that does not start with one.
+    /// Splits the number off the start of `text`. `form` is the advice in the error if the text does not
+    /// start with a number.
     fn take(text: &'a str, form: &str) -> Result<(Number<'a>, &'a str), Invalid> {
         let refuse = |cause: &str| Invalid::new(cause, form);
         let text = text.strip_prefix('+').unwrap_or(text);

@@ -71,8 +71,8 @@ impl File {
         Ok(opened)
     }
 
-    /// Locks a file exclusively if nothing else needs its content: it has no lock, no other name and no write
-    /// protection.
+    /// Locks a file exclusively, so that it can be reused, if nothing else needs its content: it has no lock,
+    /// no other name and no write protection.
     pub fn claim(path: &Path) -> Option<File> {
         let is_ours = |it: fs::Metadata| it.is_file() && it.nlink() == 1 && !it.permissions().readonly();
         if mounted().is_none() && !path.symlink_metadata().is_ok_and(is_ours) {

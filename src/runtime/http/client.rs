@@ -52,6 +52,7 @@ pub struct ClientOf<S> {
     status: PhantomData<fn() -> S>,
     access: Access,
     address: String,
+    /// How long each request may take.
     wait: Duration,
     token: Option<Token>,
     keeps_alive: bool,
@@ -191,6 +192,7 @@ impl<S: DeserializeOwned> ClientOf<S> {
         Ok(response.into_body().into_reader())
     }
 
+    /// Sends a request with the appropriate token, and returns the reply whatever its status.
     fn exchange(&self, method: &str, path: &str, body: &[u8]) -> Result<Reply, ClientError> {
         let attempt = |token| match self.keeps_alive && method == "GET" {
             true => self.read_and_keep(path, token),
@@ -210,6 +212,7 @@ impl<S: DeserializeOwned> ClientOf<S> {
         }
     }
 
+    /// Sends `GET path` on the kept-alive connection, or on a new one if that has closed.
     fn read_and_keep(&self, path: &str, token: Option<&Token>) -> Result<Reply, ClientError> {
         let read = |agent: Agent| {
             let reply = self.reply(self.send(&agent, "GET", path, &[], token)?)?;

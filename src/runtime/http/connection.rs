@@ -21,7 +21,8 @@ pub(crate) struct Connection {
     socket: Timed,
     tls: Option<ClientConnection>,
     buffers: LazyBuffers,
-    /// The request goes out in one write. A busy server answers and closes at once, and a second write would fail and hide that answer.
+    /// The request, buffered so that it goes out in one write. A busy server answers and closes at once, and
+    /// a second write would fail and hide that answer.
     unsent: Vec<u8>,
     /// How long each request may take.
     wait: Duration,
@@ -110,6 +111,7 @@ impl Transport for Connection {
     }
 }
 
+/// A `ureq` connector that hands out one connection that is already open.
 #[derive(Debug)]
 struct Opened(Mutex<Option<Connection>>);
 
@@ -120,6 +122,7 @@ impl transport::Connector for Opened {
     }
 }
 
+/// A `ureq` resolver that looks nothing up.
 #[derive(Debug)]
 struct NoLookup;
 

@@ -1,4 +1,4 @@
-//! Parses HTTP/1.1 requests strictly, and encodes responses. It uses no sockets (see `server`).
+//! Parses HTTP/1.1 requests strictly, and encodes responses. It uses no sockets.
 //!
 //! `httparse` reads the syntax. Everything that RFC 9112 lets a server refuse is refused too, because
 //! leniency allows request smuggling.
@@ -8,10 +8,11 @@ use std::fmt::Write;
 
 /// The maximum size of a request's head, which is its request line and header fields.
 pub const HEAD_BYTES_MAX: usize = 8 * 1024;
-/// The maximum size of a body that carries queued writes. One queued write of the largest size must fit.
+/// The maximum size of a body that carries the writes that a node has queued while it had no quorum. One such
+/// write of the largest size must fit.
 pub const LARGE_BODY_BYTES_MAX: usize = CATALOG_BYTES_MAX + BODY_BYTES_MAX;
-/// The maximum size of any body. It applies to a batch of `quorate restore-class`, and to an eventually
-/// consistent replica's answer in a handover.
+/// The maximum size of any body. It applies to a batch of `quorate restore-class`, and to the writes that an
+/// eventually consistent replica hands over.
 pub const ANY_BODY_BYTES_MAX: usize = quorate_core::limits::BATCH_BYTES_MAX;
 /// The maximum size of an ordinary body. One that carries a catalog may have `CATALOG_BYTES_MAX`.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -194,6 +195,7 @@ fn explain(error: httparse::Error, head: &[u8]) -> Malformed {
 /// The header fields that the server interprets.
 #[derive(Default)]
 struct Fields {
+    /// The number of `Host` headers.
     hosts: usize,
     host: Option<String>,
     origin: Option<String>,

@@ -1,9 +1,9 @@
 //! The bearer token that authorises changes through the admin endpoint. It is stored in a file that only its
 //! owner may read.
 //!
-//! In a zero-trust cluster, the operator's file also holds a signing key. Each endpoint is sent the signature
-//! of its own address, which is useless at any other. The shared token comes first in both forms, for a node
-//! that does not know the key yet.
+//! All nodes of an ordinary cluster share one token. In a zero-trust cluster, the operator's file also holds
+//! a signing key. Each endpoint is then sent a signature of its own address, which is useless at any other.
+//! The shared token comes first in both forms, for a node that does not know the key yet.
 //!
 //! ```text
 //! operator.token   SHARED~key~SEED
@@ -178,6 +178,7 @@ pub fn is_signed_for(bearer: &str, key: VerifyingKey, address: &str) -> bool {
     signature.is_some_and(|signature| key.is_valid() && signature.is_by(key, &statement(address)))
 }
 
+/// The digest that the operator signs for the endpoint at `address`.
 fn statement(address: &str) -> [u8; 32] {
     blake3::derive_key("quorate v1 admin endpoint", address.to_ascii_lowercase().as_bytes())
 }

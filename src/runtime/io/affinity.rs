@@ -58,7 +58,8 @@ pub(super) fn unpin() {
     set_cores(&process_cores());
 }
 
-/// The cores of the process to which no thread is pinned, or all if there are none. The calling thread may be pinned.
+/// The cores of the process to which no thread is pinned, or all its cores if each has a pinned thread. The
+/// calling thread may be pinned.
 pub fn spare_cores() -> Vec<usize> {
     let all = process_cores();
     let spare = Vec::from_iter(all.iter().copied().filter(|core| !lock(&PINNED).contains(core)));

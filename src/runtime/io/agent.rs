@@ -15,8 +15,8 @@ pub const FULL_PAUSE: Duration = Duration::from_millis(1);
 pub trait Agent: Send {
     /// Returns the agent's name, for logs and metrics.
     fn name(&self) -> &'static str;
-    /// Called once, on the agent's own thread, before anything else. The agent must use `slot` as the
-    /// `Token::agent` of its operations.
+    /// Called once, on the agent's own thread, before anything else. `slot` is the agent's index on that
+    /// thread, which it must use as the `Token::agent` of its operations.
     fn start(&mut self, _slot: u8, _driver: &mut dyn Driver) -> std::io::Result<()> {
         Ok(())
     }

@@ -6,7 +6,8 @@ use std::sync::OnceLock;
 
 const SMALL_BYTES_MAX: usize = 1024;
 
-/// Returns the free pages of small objects to the kernel. A program with another allocator neither sets it nor links mimalloc.
+/// The function that returns mimalloc's free pages to the kernel. It is set at the first small allocation, so
+/// a program with another allocator does not link mimalloc.
 pub(super) static RELEASE: OnceLock<fn()> = OnceLock::new();
 
 /// Gives small objects to mimalloc, which needs no header and no lock for them. Buffers stay in the C library's heap, where all sizes
@@ -18,6 +19,7 @@ fn is_small(bytes: usize) -> bool {
     bytes <= SMALL_BYTES_MAX
 }
 
+/// Returns mimalloc, and configures it on the first call.
 #[inline(always)]
 fn small() -> MiMalloc {
     RELEASE.get_or_init(|| {

@@ -6,7 +6,8 @@ use std::sync::{LazyLock, OnceLock};
 
 /// The environment variable that sets `io.backend`, also for programs without a configuration file.
 pub const VARIABLE: &str = "QUORATE_IO__BACKEND";
-/// The minimum limit on locked memory with which glommio starts, although it uses only a third of it.
+/// The minimum limit on locked memory with which glommio, the admin endpoint's runtime, starts. It uses only
+/// a third of that.
 pub const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 
 static SETTING: OnceLock<String> = OnceLock::new();

@@ -1,7 +1,7 @@
-//! [`Driver`]: the interface between the data plane and the kernel. It submits operations, reaps completions,
-//! and parks until an event arrives.
+//! [`Driver`]: the interface between the data plane and the kernel. It submits operations, reaps completions, and parks until an event arrives.
 //!
-//! Each core has one driver, which only that core's thread uses. Completions arrive in any order, and a
+//! Each core has one driver, which only that core's thread uses. That thread runs *agents*, which are
+//! pipeline stages, in a loop whose passes are called *turns*. Completions arrive in any order, and a
 //! completed send does not mean that the peer received it. Every operation except `Close` and `StopReceive`
 //! completes exactly once. A multishot operation completes once per event, and once more, with `last` set,
 //! when it ends.
@@ -303,7 +303,8 @@ pub trait Driver {
     fn close_file(&mut self, file: FileId);
     /// A blocking `Op::SyncDirectory`, for startup.
     fn sync_directory(&mut self, path: &std::path::Path) -> io::Result<()>;
-    /// Runs blocking calls of [`crate::fs`] that must see the files of this driver, for start-up.
+    /// Runs `work`, whose blocking calls of [`crate::fs`] then see the files of this driver, which may be
+    /// simulated. It is for startup.
     fn with_files(&mut self, work: &mut dyn FnMut()) {
         work();
     }

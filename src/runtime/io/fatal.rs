@@ -8,6 +8,7 @@ const SIGNALS: [c_int; 5] = [libc::SIGABRT, libc::SIGSEGV, libc::SIGBUS, libc::S
 
 struct Installed {
     hook: Box<dyn Fn() + Send + Sync>,
+    /// The actions that `SIGNALS` had before.
     previous: [libc::sigaction; SIGNALS.len()],
 }
 

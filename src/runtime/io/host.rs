@@ -97,10 +97,10 @@ fn sync_write_us(dir: &Path) -> Option<f64> {
     let mut write = |at: u64| {
         let mut buffer = Buffer::unregistered(ALIGN);
         buffer.len = ALIGN;
-        let begun = clock::monotonic();
+        let start = clock::monotonic();
         let op = Op::Write { file, offset: at * ALIGN as u64, buffer, durable: true };
         run_alone(&mut driver, op).ok()?;
-        Some(clock::monotonic().since(begun).as_nanos() as f64 / 1000.0)
+        Some(clock::monotonic().since(start).as_nanos() as f64 / 1000.0)
     };
     let times: Option<Vec<f64>> = (0..SYNCED_WRITES).map(&mut write).collect();
     driver.close_file(file);

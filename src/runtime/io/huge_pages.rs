@@ -14,17 +14,22 @@ const MADV_COLLAPSE: libc::c_int = 25;
 /// The maximum number of huge pages that one step collapses. Collapsing copies a page, and accesses to it
 /// wait meanwhile.
 const STEP_PAGES: usize = 128;
+/// A step collapses one huge page for this many stored keys, or for `STORED_BYTES_PER_PAGE` stored bytes if
+/// that gives more.
 const KEYS_PER_PAGE: u64 = 128 << 10;
 const STORED_BYTES_PER_PAGE: u64 = 8 << 20;
+/// Stored bytes count only from this size on, and then give at least `STEP_PAGES_MIN` pages.
 const STORED_BYTES_MIN: u64 = 16 << 20;
 const STEP_PAGES_MIN: u64 = 16;
 /// A step sleeps this many times as long as it works, and ends after `STEP_TIME_MAX`. In a virtual machine
 /// that returns free memory to its host, one huge page can take milliseconds.
 const REST_RATIO: u32 = 30;
+/// The time owed for sleeping is collected until it reaches this.
 const REST_MIN: Duration = Duration::from_millis(5);
 const STEP_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Walks the heap repeatedly, in steps, and collapses its dense ranges.
+/// Walks the heap repeatedly, in steps, and collapses its *dense* ranges: aligned ranges of a huge page's
+/// size whose pages are all resident.
 pub struct Collapser {
     /// The address at which the next step begins.
     next: usize,

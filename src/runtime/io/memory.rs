@@ -27,6 +27,7 @@ pub struct Disk {
     files: SortedMap<PathBuf, File>,
     /// Writes that were submitted and have not completed, oldest first.
     in_flight: SortedMap<u64, Pending>,
+    /// How many writes have been submitted, which gives each its id.
     submitted: u64,
     /// The limit on the total size of all files.
     capacity: Option<u64>,
@@ -166,6 +167,7 @@ impl Disk {
         Disk { files, in_flight: self.in_flight.clone(), ..Disk::default() }
     }
 
+    /// Records a submitted write, and returns its id.
     fn begin(&mut self, pending: Pending) -> u64 {
         self.submitted += 1;
         self.in_flight.insert(self.submitted, pending);
@@ -185,6 +187,7 @@ impl Disk {
         put(&mut file.stable, bytes, &[]);
         Ok(())
     }
+    /// Completes a write, unless an injected error or a full disk fails it.
     fn finish(&mut self, id: u64, durable: bool) -> io::Result<()> {
         // A write that a crash has already resolved belongs to a dead process.
         let pending = self.in_flight.remove(&id).ok_or(io::ErrorKind::BrokenPipe)?;
@@ -266,7 +269,7 @@ pub struct MemoryDriver {
     direct: bool,
     waiting: Vec<Waiting>,
     finished: Vec<Completion>,
-    /// How many more writes complete before the simulated process dies.
+    /// How many more writes complete before the simulated process dies. `usize::MAX` once it has died.
     writes_left: Option<usize>,
     now: Instant,
 }

@@ -31,11 +31,14 @@ struct End {
 /// A thread's in-memory connections, and the completions of their operations.
 #[derive(Default)]
 pub struct Pipes {
-    /// The listening address. `listener` has its socket, and the token of the active accept.
+    /// The listening address.
     address: String,
+    /// The listening socket, and the token of its active accept.
     listener: Option<(Fd, Option<Token>)>,
     ends: Vec<End>,
+    /// The data of the buffers that are lent to receivers, by buffer id less `BUFFERS`.
     received: Vec<Bytes>,
+    /// The unused indexes of `received`.
     free: Vec<u16>,
     ready: VecDeque<Completion>,
 }
@@ -90,13 +93,13 @@ impl Pipes {
     }
     /// The received bytes, if the buffer belongs to a pipe.
     pub fn received(&self, buffer: BufferId) -> Option<&[u8]> {
-        buffer.0.checked_sub(BUFFERS).map(|place| &self.received[usize::from(place)][..])
+        buffer.0.checked_sub(BUFFERS).map(|index| &self.received[usize::from(index)][..])
     }
     /// Frees a received buffer. Returns false if it does not belong to a pipe.
     pub fn recycle(&mut self, buffer: BufferId) -> bool {
-        let Some(place) = buffer.0.checked_sub(BUFFERS) else { return false };
-        self.received[usize::from(place)] = Bytes::new();
-        self.free.push(place);
+        let Some(index) = buffer.0.checked_sub(BUFFERS) else { return false };
+        self.received[usize::from(index)] = Bytes::new();
+        self.free.push(index);
         true
     }
     /// The address of the connection, if `fd` is a pipe end.
@@ -135,13 +138,14 @@ impl Pipes {
         }
         self.complete(sender, Outcome::Sent { bytes: len, parts }, true);
     }
+    /// Stores received data, and returns the id of its buffer.
     fn lend(&mut self, bytes: Bytes) -> BufferId {
-        let place = self.free.pop().unwrap_or_else(|| {
+        let index = self.free.pop().unwrap_or_else(|| {
             self.received.push(Bytes::new());
             self.received.len() as u16 - 1
         });
-        self.received[usize::from(place)] = bytes;
-        BufferId(BUFFERS + place)
+        self.received[usize::from(index)] = bytes;
+        BufferId(BUFFERS + index)
     }
     /// Fails the outstanding operations of an end whose connection is closed.
     fn abort(&mut self, fd: Fd) {

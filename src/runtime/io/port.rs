@@ -14,12 +14,12 @@ use std::sync::{Arc, Mutex};
 const WAITING_MAX: usize = 1024;
 
 /// A socket, and the bytes that have been read from it.
-type Passed = (Detached, Vec<u8>);
+type PassedSocket = (Detached, Vec<u8>);
 
 /// One shard's end of a shared address.
 pub struct SharedPort {
     shard: u8,
-    waiting: Receiver<Passed>,
+    waiting: Receiver<PassedSocket>,
     shared: Arc<Shared>,
     /// The shard that got the last connection from `spread`.
     last: u8,
@@ -28,7 +28,7 @@ pub struct SharedPort {
 }
 
 struct Shared {
-    shards: Vec<(Sender<Passed>, Arc<dyn Doorbell>)>,
+    shards: Vec<(Sender<PassedSocket>, Arc<dyn Doorbell>)>,
     /// The address of the first listener, once there is one.
     bound: Mutex<Option<String>>,
 }

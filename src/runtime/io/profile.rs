@@ -13,11 +13,13 @@ use std::time::{Duration, Instant};
 
 /// 199 Hz, a rate that no periodic work shares.
 const PERIOD_NANOS: i64 = 1_000_000_000 / 199;
+/// The maximum size of one sample, in machine words: the thread's number and its return addresses.
 const WORDS_MAX: usize = 128;
 /// The maximum number of distinct stacks. Samples with further stacks are attributed only to their thread.
 const STACKS_MAX: usize = 20_000;
 
-/// The pair is never closed, because a late signal must not write to another file.
+/// The sockets that carry the samples. They are never closed, because a late signal must not write to another
+/// file that has reused the descriptor.
 static SOCKETS: Mutex<Option<(UnixDatagram, UnixDatagram)>> = Mutex::new(None);
 static SENDER: AtomicI32 = AtomicI32::new(-1);
 
@@ -63,6 +65,7 @@ pub fn folded_stacks(duration: Duration) -> io::Result<String> {
     }
 }
 
+/// Resolves the sampled addresses to function names, and formats one line for each distinct stack.
 fn fold(threads: &[String], counts: &HashMap<Vec<u8>, u64>) -> String {
     let (mut names, mut lines) = (HashMap::new(), HashMap::<Vec<u8>, u64>::new());
     for (stack, count) in counts {
@@ -86,7 +89,8 @@ fn fold(threads: &[String], counts: &HashMap<Vec<u8>, u64>) -> String {
 struct Timer(libc::timer_t);
 
 impl Timer {
-    /// `None` if the thread has ended.
+    /// Starts a timer that signals `thread`, with `number` as the signal's value. `None` if the thread has
+    /// ended.
     fn start(thread: i32, number: usize) -> Option<Timer> {
         let period = libc::timespec { tv_sec: 0, tv_nsec: PERIOD_NANOS };
         // Linux's encoding of a thread's CPU clock id.
@@ -132,7 +136,8 @@ extern "C" fn on_signal(_: i32, info: &libc::siginfo_t, context: &libc::ucontext
     // SAFETY: only local memory is touched. Assembly may use the frame pointer for anything, so the kernel reads the frames.
     unsafe {
         let (errno, process) = (*libc::__errno_location(), libc::getpid());
-        // Addresses are resolved as return addresses, one byte back.
+        // // Symbols are looked up one byte before each address, as suits return addresses. Adding one makes
+        // that right for the interrupted instruction too.
         (words[0], words[1]) = (info.si_value().sival_ptr as usize, address.wrapping_add(1));
         while len < WORDS_MAX {
             let mut link = [0usize; 2];

@@ -67,8 +67,8 @@ impl Progress {
         }
         let stops_within = self.direct && !self.done.is_multiple_of(ALIGN);
         let is_end = stops_within && self.reads && file_left() <= self.done as u64;
-        let is_taken_for_one = self.reads && canary::on(Canary::ShortReadIsTheEnd);
-        if bytes == 0 || is_end || is_taken_for_one { Step::Ended } else { Step::Again }
+        let is_mistaken_for_end = self.reads && canary::on(Canary::ShortReadIsTheEnd);
+        if bytes == 0 || is_end || is_mistaken_for_end { Step::Ended } else { Step::Again }
     }
 }
 

@@ -1,8 +1,8 @@
-//! [`Uring`]: the io_uring driver. Each core has one ring, and waits in one place for the disk, the network,
-//! timers and other cores.
+//! [`Uring`]: the io_uring driver. Each core has one ring, and waits in one place for the disk, the network, timers and other cores.
 //!
-//! A turn costs one `io_uring_enter`. `reap` submits the queued operations and processes completions; `park`
-//! does the same and sleeps. With nothing to submit or complete, `reap` makes no system call.
+//! A *turn*, which is one pass of the thread's loop, costs one `io_uring_enter`. `reap` submits the queued
+//! operations and processes completions; `park` does the same and sleeps. With nothing to submit or complete,
+//! `reap` makes no system call.
 //!
 //! Receives and accepts are multishot, and all sockets of a core share the receive buffers. A send is one
 //! request, however many parts it has. A durable write is one request with `RWF_DSYNC`, because a linked sync
@@ -103,6 +103,7 @@ struct Raw {
 }
 
 impl Raw {
+    /// The final completion of an operation.
     fn last(operation: u32, result: i32) -> Raw {
         Raw { name: operation.into(), result, flags: 0 }
     }
@@ -127,16 +128,21 @@ pub struct Uring {
     kernel: Kernel,
     capabilities: Capabilities,
     acceleration: Acceleration,
+    /// The buffers that zero-copy sends have lent to the kernel.
     loans: Loans,
+    /// Whether `park` polls instead of sleeping.
     spin: bool,
     now: Instant,
     clock: Stamp,
     sockets: Sockets,
+    /// The cache of resolved host names.
     names: names::Names,
     files: Files,
+    /// The buffers for file reads and writes.
     pool: Pool,
     buffers: ReceiveBuffers,
     operations: Operations,
+    /// The doorbell with which other threads wake this one.
     bell: Bell,
     /// Completions from the kernel that have not been processed yet.
     raw: Vec<Raw>,
@@ -532,8 +538,9 @@ impl Driver for Uring {
     fn park(&mut self, until: Option<Instant>) {
         let resume_at = (!self.paused.is_empty()).then_some(self.resume_at);
         let until = until.into_iter().chain(resume_at).min();
-        // The socket that took the last buffer may have nothing more to receive, and then would not wake the
-        // sockets that wait behind it.
+        // // Rearm the receives that ran out of buffers. The socket that took the last buffer may have
+        // nothing more to receive, and then no completion would wake this thread for the sockets that wait
+        // behind it.
         let others_wait = self.feed();
         if self.has_results() || others_wait {
             if self.has_kernel_work() {

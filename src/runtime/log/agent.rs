@@ -1,5 +1,6 @@
-//! The log agent. It receives records and read requests over rings, and returns the durable ticket and the
-//! read results.
+//! The log agent: the pipeline stage that writes a shard's log. It receives records and read requests over
+//! rings, and returns the read results and the durable ticket. A *ticket* is a record's sequence number. A
+//! *turn* is one pass of the thread's loop.
 
 use super::flush_delay::FlushDelay;
 use super::{Erasure, Log};
@@ -58,7 +59,7 @@ pub struct LogAgent {
     write_at: Option<Instant>,
     /// Whether the last write left records in the ring.
     is_behind: bool,
-    /// Returns the last group that has metrics of its own.
+    /// Returns the highest group id that has its own series in the metrics.
     last_with_metrics: Box<dyn Fn() -> GroupId + Send + Sync>,
     flush_delay: FlushDelay,
     erasure: Arc<Erasure>,
@@ -89,8 +90,9 @@ impl LogAgent {
         self.log.health = health;
         self
     }
-    /// Limits the log's disk use. While `bytes` is below `u64::MAX`, the log creates only one more file, and
-    /// reports at most `bytes` of free space. It creates further files while `may_grow` is 1.
+    /// Limits the log's disk use. `bytes` is `u64::MAX` while the disk has enough space. While it is lower,
+    /// the log creates only one more file, and reports at most `bytes` of free space. It creates further
+    /// files only while `may_grow` is 1.
     pub fn with_space_max(mut self, bytes: SharedCounter, may_grow: SharedCounter) -> LogAgent {
         self.log.space_max = bytes;
         self.log.may_grow = may_grow;

@@ -1,5 +1,5 @@
 //! The format of the log's archive, which holds the records that were still needed when their segment was
-//! retired.
+//! retired (released for reuse).
 //!
 //! It is one file: a header block, then batches with the same format and checksum keys as in a segment.
 //! Compaction copies the live records to the other of two files, under the archive's next *epoch* number.
@@ -66,6 +66,7 @@ impl Location {
 pub(crate) struct Mark {
     /// 0 while the log has no archive.
     epoch: u32,
+    /// The archive's length, in blocks of `ALIGN` bytes.
     blocks: u32,
     /// The first bytes of the last batch's checksum, which distinguish it from an abandoned batch at the same
     /// offset.
@@ -103,7 +104,9 @@ impl Mark {
 pub(super) struct Tail {
     pub epoch: u32,
     pub bytes: u64,
+    /// The number of batches so far.
     batches: u64,
+    /// The checksum of the last batch's header.
     chain: Checksum,
 }
 

@@ -1,5 +1,5 @@
-//! Recycles segments that are no longer needed and prepares new ones in advance, in small steps while the log
-//! runs.
+//! Recycles the log's segments (files of fixed size) that are no longer needed and prepares new ones in
+//! advance, in small steps while the log runs. A prepared segment is a *spare*.
 //!
 //! Overwriting blocks is the fastest write to sync, because no file system metadata changes. A new segment is
 //! therefore filled with zeros, which doubles the bytes written. That does not pay when the disk is the
@@ -51,6 +51,7 @@ pub(super) struct Preparing {
     /// The offset up to which it is zeroed.
     pub(super) filled: u32,
     in_flight: Option<Step>,
+    /// While the log is idle or the disk is full, the next step waits until then.
     not_before: Instant,
 }
 
@@ -86,6 +87,9 @@ impl Log {
 
     /// Does the next step of preparing a segment, if one is needed and the step is due. Returns whether it
     /// did.
+    ///
+    /// While disk space is short (`space_max`), only one file may take new space, which `from_reserve` names,
+    /// unless `may_grow` allows more.
     pub(super) fn prepare_segment(&mut self, driver: &mut dyn Driver) -> bool {
         if self.failed.is_some() {
             return false;
@@ -163,14 +167,15 @@ impl Log {
         }
     }
     /// Whether zeroing should pause, because it is far enough ahead of the active segment or because the disk
-    /// is busy. It is checked again at the next write, including the durability marker that follows the last
-    /// one.
+    /// is busy. Zeroing resumes at the latest when the log goes idle, which is noticed when it writes its
+    /// durability marker.
     fn is_ahead(&self, preparing: &Preparing) -> bool {
         let (bytes, space) = (u64::from(self.options.segment_bytes), self.active().space() as u64);
         let is_far = LEAD * bytes.saturating_sub(space) < u64::from(preparing.filled);
         !self.is_quiet() && !self.disk_full && (is_far || (preparing.ready && self.is_busy()))
     }
-    /// Whether writes are long, and mostly wait for a fast disk's bandwidth.
+    /// Whether writes are long and mostly wait for a fast disk's bandwidth: they take several times as long
+    /// as the fastest write, but less than `SLOW_FROM`.
     pub(super) fn is_saturated(&self) -> bool {
         let fastest = Duration::from_nanos(BUSY_FACTOR * self.figures.sync.min());
         (WRITE_BYTES as usize) < self.mean_write_bytes && (fastest..SLOW_FROM).contains(&self.recent_latency)

@@ -1,8 +1,11 @@
 //! Erases from the log's files every entry that they hold when the erasure begins.
 //!
 //! The erasure waits until each group has compacted its current entries. It then removes every segment from
-//! the log, by starting new segments and copying live records to the archive, and fills the old files with
-//! zeros. Finally it compacts the archive, and zeroes the archive's unused file both before and after that.
+//! the log, by starting new segments and copying the records that are still needed to the archive, and fills
+//! (*wipes*) the old files with zeros. The archive alternates between two files, and compacting it moves it
+//! to the other. So the erasure finally wipes the archive's unused file, compacts the archive, and wipes the
+//! file that it has left. The *mirror*, which is a second copy of the log's headers and short bodies, is
+//! emptied for each wiped file.
 
 use super::Fatal;
 use super::archive::{FILES, side};
@@ -52,6 +55,7 @@ impl Erasure {
     }
 }
 
+/// The stages of an erasure, in order.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Compactions,
@@ -76,6 +80,7 @@ struct Wipe {
 pub(super) struct Erasing {
     number: u64,
     stage: Stage,
+    /// The groups that have yet to compact, each with the slot that it must reach.
     targets: SortedMap<GroupId, Slot>,
     check_at: Instant,
     /// The files of segments that may hold old entries.
@@ -89,7 +94,8 @@ impl Log {
     pub(super) fn is_dirty(&self, file: u16) -> bool {
         self.erasing.as_ref().is_some_and(|erasing| erasing.dirty.contains(&file))
     }
-    /// Whether the next batch must start a new segment.
+    /// Whether the next batch must start a new segment, because the active one or a spare still has to be
+    /// wiped.
     #[inline]
     pub(super) fn must_change_segment(&self) -> bool {
         // Free files are zeroed first, so that the next spare can be one of them.
@@ -176,6 +182,8 @@ impl Log {
         Stage::Segments
     }
 
+    /// Does the next step of clearing the segments: wipes a free file, moves on to a new segment, or retires
+    /// the oldest. Returns the next stage.
     fn erase_segments(&mut self, driver: &mut dyn Driver) -> Result<Stage, (u16, io::Error)> {
         if let Some(at) = self.free.iter().position(|free| self.is_dirty(free.file)) {
             let file = self.free.remove(at).file;
@@ -190,6 +198,8 @@ impl Log {
         Ok(Stage::Segments)
     }
 
+    /// Starts wiping the archive's unused file, once the archive is not being written. Returns the next
+    /// stage.
     fn wipe_archive(&mut self, stage: Stage, driver: &mut dyn Driver) -> Result<Stage, (u16, io::Error)> {
         let epoch = self.archive.committed.epoch;
         if self.is_rewriting() || self.archive.epoch_stated != epoch {

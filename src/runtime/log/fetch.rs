@@ -1,5 +1,6 @@
 //! Reads old entries and values from disk while the log is being written, for replicas that have fallen
-//! behind what the protocol core keeps in memory.
+//! behind what the protocol core keeps in memory. An *entry* is a record of a protocol that fills its slots
+//! in order, and a *value* is one of a protocol that does not. A record's `place` is its slot.
 //!
 //! One disk read answers one request, with as many consecutive entries as it covers. Values are stored
 //! roughly, but not strictly, in slot order; an answer ends where the next value lies before the previous
@@ -25,7 +26,8 @@ pub const FETCHES_MAX: usize = 8;
 const READS_MAX: usize = 4;
 /// The maximum number of bytes that one fetch reads, unless its first entry is larger.
 const READ_MAX: usize = 2 << 20;
-/// A read ends exactly at the last wanted byte if finding that byte takes at most this many entries.
+/// To size a read exactly, at most this many entries are looked up in the index. Beyond that, the fetch's
+/// byte limit is used.
 const COUNTED_MAX: usize = 256;
 /// A read also stops at a gap of this many bytes of other groups' records, which would cost more than another
 /// read.
@@ -37,6 +39,7 @@ pub(super) struct Fetches {
     waiting: VecDeque<LogFetch>,
     running: Vec<Running>,
     answers: VecDeque<LogFetched>,
+    /// The id of the last disk read.
     counter: u64,
     /// The recently dropped groups, if the log is not durable. Fetches would otherwise wait for their entries
     /// forever.
@@ -138,8 +141,8 @@ impl Log {
         let largest = record::batch_bytes(self.options.body_max);
         let bytes = fetch.bytes.clamp(largest, READ_MAX.max(largest));
         let extents = group.into_iter().flat_map(|group| group.entries_from(fetch.from));
-        // The index has no extents for values. The wanted values end where the value after the last of them
-        // begins.
+        // // The index has no lengths for values. The wanted values end where the value after the last of
+        // them begins.
         let span = span(extents, fetch).or_else(|| {
             let behind = entry(Slot(fetch.from.0.saturating_add(fetch.count.max(1) as u64)))?;
             (behind.segment == first.segment && first < behind).then(|| behind.offset() - first.offset())

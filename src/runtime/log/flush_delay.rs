@@ -1,6 +1,7 @@
 //! [`FlushDelay`]: imitates a slower disk by holding back the completions of batch writes (`log.flush_delay`).
 //!
-//! The log sees each completion late, so its window, its durable ticket and its metrics behave as they do on a slow disk.
+//! The log sees each completion late, so its limit on writes in flight, its reports of durability and its
+//! metrics behave as they do on a slow disk.
 
 use super::writer::{FETCH, PREPARE, REWRITE};
 use crate::io::Completion;
@@ -12,7 +13,8 @@ use std::time::Duration;
 pub(super) struct FlushDelay {
     /// The delay in nanoseconds. Another thread may change it at any time.
     pub nanos: SharedCounter,
-    /// Completions with their arrival times, oldest first. The log's window bounds their number.
+    /// Completions with their arrival times, oldest first. The log's limit on writes in flight bounds their
+    /// number.
     held: VecDeque<(Instant, Completion)>,
     /// The time of the last call of `release`.
     checked: Instant,

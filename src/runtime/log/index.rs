@@ -1,9 +1,12 @@
 //! The in-memory index of the log: the location of each group's live records, its newest vote and compaction
 //! record, and how many bytes are live.
 //!
-//! A compaction record (`RecordKind::Floor`) sets the group's *compaction point*, the slot up to which its
-//! log is no longer needed. A *preamble* is the copy of the newest votes and compaction records with which a
-//! segment begins. The *catalog* lists the groups, and is stored as a vote of group 0.
+//! An *entry* is a record of a protocol that fills its slots in order, and a *value* is one of a protocol
+//! that does not. A *note* is any other record about a slot. A record's `place` is its slot. A compaction
+//! record (`RecordKind::Floor`) sets the group's *compaction point*, the slot up to which its log is no
+//! longer needed. A *preamble* is the copy of the newest votes and compaction records with which a segment
+//! begins. The *catalog* lists the groups, and is stored as a vote of group 0. The *archive* holds the live
+//! records of segments that have been released.
 //!
 //! How long a record is live:
 //!
@@ -227,9 +230,9 @@ impl Group {
 pub struct Index {
     groups: SortedMap<GroupId, Group>,
     usage: Usage,
-    /// See `is_tombstone`.
+    /// The locations of the records that may void archived records (`is_tombstone`).
     tombstones: SortedSet<Location>,
-    /// The segments that hold a catalog, and whether they begin with one.
+    /// The segments that hold a catalog, each with whether the catalog is its first record.
     catalogs: SortedMap<u32, bool>,
     /// The newest segment in which a group was dropped.
     dropped_in: u32,
@@ -360,7 +363,8 @@ impl Index {
     }
     /// Whether the oldest segment is needed for a vote, a compaction record, a tombstone or the catalog.
     pub(super) fn is_pinned(&self, oldest: u32, has_archive: bool) -> bool {
-        // Without an archive, replay is in order and must meet a catalog before the next segment's records.
+        // // Without an archive, recovery reads the segments in order, and needs a catalog before any group's
+        // records. So the oldest segment's catalog is needed unless the next segment begins with one.
         let leads = self.catalogs.contains_key(&oldest) && self.catalogs.get(&(oldest + 1)) != Some(&true);
         (leads && !has_archive)
             || self.usage.pins.get(&oldest).is_some_and(|pins| 0 < *pins)
@@ -379,7 +383,8 @@ impl Index {
             group.has_archived = true;
         }
     }
-    /// Adds what recovery has learned from dead records, which are never passed to the index.
+    /// Adds what recovery's first pass has learned from records that are no longer live, which are never
+    /// passed to the index.
     pub(super) fn restore(&mut self, live: &super::live::Live) {
         live.archived_groups().for_each(|group| self.note_archived(group));
         self.tombstones.extend(&live.tombstones);

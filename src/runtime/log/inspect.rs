@@ -2,6 +2,10 @@
 //! without changing them.
 //!
 //! Unlike startup, it verifies the body of every record, including obsolete ones.
+//!
+//! The log is a series of *segments* (files), each of which holds *batches* (disk writes) of records. The
+//! *archive* holds the records that were still needed when their segment was released. The *superblock* names
+//! the node and counts its *incarnations* (runs).
 
 use super::archive::{self, Mark};
 use super::index::Index;
@@ -220,13 +224,13 @@ fn read_superblock(data: &Path) -> Result<(PathBuf, Vec<u8>), SuperblockError> {
 }
 
 /// Reads and checks a shard's log in a data directory. Calls `progress` with the bytes done and the total,
-/// and `tell` with every item of the log. Fails where startup would.
+/// and `on_line` with every item of the log. Fails where startup would.
 pub fn log(
     data: &Path,
     identity: Identity,
     shard: u16,
     progress: &mut dyn FnMut(u64, u64),
-    tell: &mut dyn FnMut(Line),
+    on_line: &mut dyn FnMut(Line),
 ) -> Result<LogReport, LogError> {
     let directory = super::directory(data, shard);
     let keys = Keys::derive(&identity, shard);
@@ -245,7 +249,7 @@ pub fn log(
         if is_live { index.insert(&stored, record.location()) } else { Ok(()) }
     };
     if mark.exists() {
-        report.archive = Some(read_archive(&expected, &keys, &mut files, mark, &mut take, tell)?);
+        report.archive = Some(read_archive(&expected, &keys, &mut files, mark, &mut take, on_line)?);
     }
     let end = expected.walk(&keys, &mut files, &survey, &mut |step| {
         match step {
@@ -254,18 +258,18 @@ pub fn log(
                 report.segments += 1;
                 let file = segment::path(&expected.directory, header.file);
                 let (sequence, bytes, generation) = (header.sequence, header.bytes, header.generation);
-                tell(Line::Segment { file, sequence, bytes, generation });
+                on_line(Line::Segment { file, sequence, bytes, generation });
             }
             Step::Batch(header) => {
                 report.batches += 1;
                 report.bytes += u64::from(header.length);
                 progress(done + u64::from(header.position + header.length), total);
-                tell(Line::batch(header));
+                on_line(Line::batch(header));
             }
             Step::Record(record, body) => {
                 report.records += 1;
                 take(record, body)?;
-                tell(Line::record(record));
+                on_line(Line::record(record));
             }
         }
         Ok(())
@@ -290,16 +294,16 @@ fn read_archive(
     files: &mut Files,
     mark: Mark,
     take: &mut impl FnMut(&RecordHeader, &[u8]) -> Result<(), Flaw>,
-    tell: &mut dyn FnMut(Line),
+    on_line: &mut dyn FnMut(Line),
 ) -> Result<ArchiveReport, LogError> {
     let (file, epoch, bytes) = (segment::path(&expected.directory, mark.file()), mark.epoch(), mark.bytes());
-    tell(Line::Archive { file: file.clone(), epoch, bytes });
+    on_line(Line::Archive { file: file.clone(), epoch, bytes });
     let mut records = 0;
     expected.walk_archive(keys, files, mark, &mut |step: Step<'_>| {
         if let Step::Record(record, body) = step {
             records += 1;
             take(record, body)?;
-            tell(Line::archived(record));
+            on_line(Line::archived(record));
         }
         Ok(())
     })?;

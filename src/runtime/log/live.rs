@@ -1,5 +1,5 @@
-//! The first of two recovery passes over a log that has an archive. It finds out which records are live
-//! (still needed).
+//! The first of two recovery passes over a log that has an archive, which holds the records that were still
+//! needed when their segment was released. This pass finds out which records are live (still needed).
 //!
 //! Such a log is a subsequence of what was appended, with gaps. For example, the archive holds entries 5 to
 //! 14, entries 15 to 20 were left out because a later leader replaced them, and the next segment begins with
@@ -21,7 +21,7 @@ pub(super) struct Live {
     groups: SortedMap<GroupId, Group>,
     /// The newest catalog.
     pub catalog: Option<Stored>,
-    /// The tombstones in the segments (see `Index::is_tombstone`).
+    /// The records in the segments that may void archived records (`Index::is_tombstone`).
     pub tombstones: Vec<Location>,
     /// The newest segment in which a group was dropped.
     pub dropped_in: u32,
@@ -32,7 +32,7 @@ struct Group {
     vote: Option<Location>,
     compaction: Option<Location>,
     compacted_slot: Slot,
-    /// The newest `Reset` or `Drop`.
+    /// The newest `Reset` or `Drop`. The group's notes and values before it are dead.
     void_before: Option<Location>,
     /// The live entries in slot order, possibly with gaps.
     entries: VecDeque<(Slot, Location)>,
@@ -60,6 +60,7 @@ impl Live {
         Ok(Some(live))
     }
 
+    /// Applies the next record: notes where it is, and forgets the records that it replaces or voids.
     fn take(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), Flaw> {
         let (at, place) = (header.location(), header.place);
         if index::is_catalog(header.group, header.kind) {

@@ -34,7 +34,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// The maximum number of queued chunks. Beyond it, the oldest is dropped.
 const CHUNKS_MAX: usize = 64;
 /// The longest entry body that the mirror keeps. Such bodies cost little more than their headers. They
-/// include memberships, and the votes that a region logs for its overlay.
+/// include memberships, and the votes that a region logs in the hierarchical protocol.
 pub const MIRRORED_BODY_BYTES_MAX: usize = 512;
 
 /// Whether a peer may have the body of such a record.
@@ -57,7 +57,8 @@ pub(super) fn path(log: &Path, file: u16) -> PathBuf {
     segment::path(&directory(log), file).with_extension("headers")
 }
 
-/// Appends the copy of a valid batch.
+/// Appends the copy of a valid batch, without its long bodies. The offsets are those of the format in
+/// `record`.
 fn copy(batch: &[u8], out: &mut Vec<u8>) {
     let (mut at, used) = (BATCH_HEADER, u32_at(batch, 104) as usize);
     out.extend_from_slice(&batch[..at]);
@@ -120,7 +121,9 @@ pub(super) fn batches<'a>(keys: &'a Keys, file: &'a [u8]) -> impl Iterator<Item 
 struct FileCopy {
     file: u16,
     bytes: Vec<u8>,
+    /// The number of batches.
     count: usize,
+    /// The location of the last batch.
     last: Location,
     /// Whether it includes a batch that a power failure could still remove from the log.
     may_be_volatile: bool,
@@ -136,6 +139,8 @@ pub(super) struct Refill {
 }
 
 impl Refill {
+    /// Starts the copy of another file, and writes the previous copy if all its batches are known to be
+    /// durable.
     pub fn begin(&mut self, keys: &Keys, log: &Path, file: u16) {
         if let Some(copy) = self.copies.pop_if(|copy| !copy.may_be_volatile) {
             self.write(keys, log, &copy);
@@ -181,6 +186,7 @@ impl Refill {
     }
 }
 
+/// Copied batches of one file that wait to be written together.
 struct Chunk {
     file: u16,
     /// Whether the chunk is written at the start of the file.
@@ -199,7 +205,8 @@ pub(super) struct Mirror {
     ends: SortedMap<u16, u64>,
     open: Option<(u16, FileId)>,
     in_flight: bool,
-    /// Whether the newest batch of the segments has records.
+    /// Whether the newest batch of the segments has records, and so is no durability marker (an empty batch
+    /// that ends a run of writes).
     is_busy: bool,
 }
 
@@ -209,6 +216,7 @@ impl Mirror {
     }
 
     /// Queues the copy of a batch of `file`. It is written once the log's batch `through` is durable.
+    /// `is_first` means that the batch is the first of its file.
     pub fn add(&mut self, now: Instant, file: u16, is_first: bool, through: u64, batch: &[u8]) {
         let is_open = |chunk: &Chunk| chunk.file == file && !is_first && now < chunk.due;
         if !self.chunks.back().is_some_and(is_open) {
@@ -297,8 +305,8 @@ impl Log {
         Some(())
     }
 
-    /// Does a step of closing the log: ends it with a durability marker and flushes the mirror. Returns
-    /// whether it wrote the marker.
+    /// Does a step of closing the log: ends it with a durability marker (an empty batch) and flushes the
+    /// mirror. Returns whether it wrote the marker.
     #[cold]
     pub(super) fn close(&mut self, driver: &mut dyn Driver) -> bool {
         let wrote_marker = self.write_marker(driver);
@@ -309,6 +317,7 @@ impl Log {
         wrote_marker
     }
 
+    /// Handles the completion of a chunk's write. A failure is ignored.
     pub(super) fn mirrored(&mut self, _: Outcome) {
         self.mirror.iter_mut().for_each(|mirror| mirror.in_flight = false);
     }

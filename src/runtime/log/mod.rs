@@ -5,7 +5,7 @@
 //! are grouped into *batches*, each of which is one durable write. Batches are appended to *segments*: files
 //! of fixed size that are zeroed once and then reused indefinitely. Each record has an increasing sequence
 //! number, its *ticket*. Durability is reported as the highest ticket up to which all records are on stable
-//! storage.
+//! storage. An *incarnation* is one run of the node, and the `superblock` is the file that numbers them.
 //!
 //! ```text
 //! segment   header block | batch | batch | ... | unused

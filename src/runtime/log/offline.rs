@@ -14,7 +14,8 @@ use quorate_core::wire::hop::Stored;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// Creates a log in an empty directory, and writes `records` to it durably. Their tickets count from 1.
+/// Creates a log in an empty directory, and writes `records` to it durably. Their tickets (sequence numbers)
+/// count from 1.
 pub fn create(driver: &mut dyn Driver, options: Options, records: Vec<Stored>) -> Result<(), LogError> {
     let file = options.directory.clone();
     let mut log = Log::recover(driver, options, &mut |_| {})?;
@@ -85,6 +86,8 @@ fn copy_readable(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Passes a log's live records to `emit`. With `is_salvaged`, the mirror's headers are used too, and a
+/// damaged body that a peer may have is passed on with its correct digest instead of being an error.
 fn read(
     data: &Path,
     (identity, shard): (Identity, u16),

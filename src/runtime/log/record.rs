@@ -104,8 +104,8 @@ impl fmt::Display for Flaw {
     }
 }
 
-/// The header of a batch. Its statements about the log (`durable_through`, `oldest`, `files`) were true when
-/// the batch was submitted.
+/// The header of a batch, which is the records of one disk write. Its statements about the log
+/// (`durable_through`, `oldest`, `files`) were true when the batch was submitted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchHeader {
     /// The checksum of the previous batch header. The batch's first record has it as its `previous` too.
@@ -116,9 +116,9 @@ pub struct BatchHeader {
     pub number: u64,
     /// Every batch up to this number was durable.
     pub durable_through: u64,
-    /// The incarnation of the node that wrote the batch.
+    /// The incarnation (run) of the node that wrote the batch.
     pub generation: u64,
-    /// The ticket of the batch's first record. It serves only for diagnosis.
+    /// The ticket (sequence number) of the batch's first record. It serves only for diagnosis.
     pub first_ticket: u64,
     /// Segments with a lower sequence number were no longer needed.
     pub oldest: u32,

@@ -1,20 +1,23 @@
-//! Recovery of the log, which runs at startup before any agent. It reads and validates the log, truncates a
-//! torn tail, makes the rest durable and hands it to the caller.
+//! Recovery of the log, which runs at startup before any other use of it. It reads and validates the log,
+//! truncates a torn tail, makes the rest durable and hands it to the caller.
 //!
 //! It takes one pass, and only the index grows with the log. The caller receives the records in the order in
 //! which they were written, including those that were later truncated or voided, so replay repeats what the
-//! running replica did. Each segment starts with a *preamble* that repeats the newest votes and compaction
-//! records, so discarded segments are not needed.
+//! running replica did. Each segment (file) starts with a *preamble* that repeats the newest votes and
+//! compaction records, so discarded segments are not needed.
 //!
-//! A log with an archive takes two passes (see `live`). The caller then receives the newest catalog, followed
-//! by the live records in the order in which they were written.
+//! The *archive* holds the records that were still needed when their segment was discarded. A log with an
+//! archive takes two passes (see `live`). The caller then receives the newest catalog, followed by the live
+//! records in the order in which they were written. The *mirror* is a second copy of the log without its long
+//! bodies, which recovery completes as it reads.
 //!
 //! # Why the tail is rewritten
 //!
 //! A killed process can leave batches that are readable but never reached stable storage. A replica that
 //! replays them will send messages based on them, so they must survive the next power failure. Recovery
-//! therefore rewrites, in place, every batch that no header records as durable. It then appends an empty
-//! batch under the new incarnation number (`generation`), which records that they are durable.
+//! therefore rewrites, in place, every batch that no header records as durable. It then appends a *durability
+//! marker*: an empty batch which records that they are durable. It has the new incarnation number
+//! (`generation`), which identifies this run of the node.
 
 use super::archive::Tail;
 use super::files::{Files, TOKEN};
@@ -74,8 +77,8 @@ impl Log {
     /// not an error: `emit` is told whether each body is intact, and [`Log::missing_bodies`] lists the
     /// damaged ones.
     ///
-    /// After an error, [`restore_headers`](super::restore_headers) may help. Until `is_restored` says that it
-    /// was tried, a damaged body that the mirror should have is an error too.
+    /// After an error, [`restore_headers`](super::restore_headers) may help, and `is_restored` says that it
+    /// has been tried. Until then, a damaged body that is short enough to be in the mirror is an error too.
     pub fn recover_damaged(
         driver: &mut dyn Driver,
         options: Options,
@@ -136,8 +139,8 @@ impl Log {
             }
             let is_begun = self.active().sequence != 0;
             if is_begun && !self.pending_preamble.is_empty() {
-                // Written separately from the durability marker, because a preamble that includes a new-view
-                // may be longer than a batch.
+                // // Write the preamble separately from the durability marker. It may be longer than a batch
+                // if it includes a PBFT new-view message.
                 self.append(driver, &mut || None);
             }
             if !is_begun || !self.write_marker(driver) && self.flights.is_empty() {
@@ -167,14 +170,19 @@ fn placeholder_segment() -> Segment {
 
 /// The result of reading the log.
 struct Recovered {
+    /// The segment headers, and what the newest batch headers say about the log.
     survey: Survey,
+    /// Where the log's valid batches end.
     end: End,
+    /// Where the archive ends.
     archive: Tail,
     index: Index,
     segments: VecDeque<Segment>,
     /// The batches that no header records as durable, as (file, position, length).
     unconfirmed: Vec<(u16, u32, u32)>,
+    /// The records whose bodies are damaged.
     missing: SortedMap<Location, RecordHeader>,
+    /// The mirror's copy of the batches that were read.
     refill: Option<Refill>,
 }
 
@@ -231,6 +239,8 @@ impl Gathering<'_> {
         self.refill.iter_mut().for_each(|refill| refill.begin(self.keys, &self.expected.directory, file));
     }
 
+    /// Adds a live record to the index and emits it. A damaged body is noted in `flawed` if it may still turn
+    /// out to be unneeded or can be repaired, and is otherwise an error.
     fn record(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), Flaw> {
         let location = header.location();
         let may_be_flawed = header.kind == RecordKind::Entry && !location.is_archived()
@@ -260,6 +270,11 @@ impl Gathering<'_> {
     }
 }
 
+/// Reads and validates the whole log, and passes its records to `emit`. Returns `None` for a log that has
+/// never been written.
+///
+/// It surveys the headers, walks the archive and then the segments, and finally checks the incarnation, the
+/// damaged bodies and that no group's entries have a gap.
 fn read(
     source: &mut Files<'_>,
     expected: &Expected,
@@ -302,8 +317,12 @@ fn read(
     let end = expected.walk_with(keys, source, &survey, &mut gathering)?;
     let Gathering { mut index, mut segments, unconfirmed, ends, flawed, refill, .. } = gathering;
     let Some(end) = end else {
-        let begun = options.established;
-        return if begun { Err(LogError::Wiped { directory: expected.directory.clone() }) } else { Ok(None) };
+        let is_established = options.established;
+        return if is_established {
+            Err(LogError::Wiped { directory: expected.directory.clone() })
+        } else {
+            Ok(None)
+        };
     };
     if options.generation <= end.generation
         || history.as_ref().is_some_and(|known| known.lacks(end.generation))
@@ -333,6 +352,7 @@ fn damaged(expected: &Expected, survey: &Survey, at: Location, flaw: Flaw) -> Lo
     LogError::Damaged { file: segment::path(&expected.directory, file), offset: at.offset(), flaw }
 }
 
+/// Fails if a group's entries do not begin right after its compaction point.
 fn check_dense(expected: &Expected, survey: &Survey, index: &Index) -> Result<(), LogError> {
     let Some((_, group)) = index.groups().find(|(_, g)| !g.is_dense()) else { return Ok(()) };
     let first = group.entry(Slot(group.places().start)).expect("not dense, so not empty");

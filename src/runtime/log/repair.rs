@@ -1,5 +1,8 @@
 //! Repairs a log's files in place. Everything except the long bodies of entries is restored from the
 //! `mirror`, the log's second copy. The caller obtains the long bodies from peers.
+//!
+//! The log's files are its segments and its *archive*, which holds the records that were still needed when
+//! their segment was released.
 
 use super::archive::{FILES, Mark, Tail};
 use super::index::Location;
@@ -88,8 +91,8 @@ pub(super) fn merge_mirror(keys: &Keys, log: &Path, survey: &mut Survey) {
     }
 }
 
-/// Whether batches that the mirror lacks may have been lost: the log was busy when it stopped, and its end is
-/// destroyed. Blocks.
+/// Whether batches that the mirror lacks may have been lost. That is so if the mirror does not end with an
+/// empty batch, so that the log was busy when it stopped, and the log's own end is destroyed. Blocks.
 pub fn has_unknown_end(options: &Options) -> bool {
     let (keys, log) = (Keys::derive(&options.identity, options.shard), &options.directory);
     let newest_in = |file: u16| {
@@ -219,6 +222,7 @@ pub(super) fn read(file: &File, offset: u64, len: usize) -> (Vec<u8>, bool) {
     (bytes, is_whole)
 }
 
+/// Rewrites the unreadable parts of a file, with zeros for the lost blocks. Returns whether there were any.
 fn replace_bad_sectors(path: &Path) -> io::Result<bool> {
     let (file, mut is_changed) = (File::open_or_create(path, 0o666)?, false);
     let size = file.size()?;
@@ -231,6 +235,8 @@ fn replace_bad_sectors(path: &Path) -> io::Result<bool> {
     Ok(is_changed)
 }
 
+/// Restores one file's header, its length, and the mirrored parts of its `batches`. Returns whether anything
+/// changed.
 fn restore_file(
     options: &Options,
     (number, path): (u16, &Path),

@@ -1,10 +1,11 @@
-//! Decides when the oldest segment leaves the log, and which records each new segment repeats to make that
-//! possible.
+//! Decides when the oldest segment *retires*, that is, leaves the log, and which records each new segment
+//! repeats to make that possible.
 //!
 //! A segment is *dead* once each group's durable compaction point is at or above all of the group's slots in
 //! the segment, and the segment holds no group's newest vote or compaction record. Every segment begins with
 //! a *preamble* that repeats those two records for group 1, and for all groups while they are few. If a
-//! segment does not die in time, its live records are copied to the archive (`rewrite`).
+//! segment does not die in time, its live records are copied (*rewritten*) to a separate file, the archive
+//! (`rewrite`).
 //!
 //! A retired segment is overwritten only after a durable batch has recorded its retirement, because recovery
 //! trusts the newest `oldest` field that it finds in a batch header, and requires every segment from there
@@ -35,7 +36,7 @@ pub(super) struct Retiring {
 }
 
 impl Log {
-    /// The records that begin a segment, or an incarnation.
+    /// The records that are written first in each new segment, and after each start of the node.
     pub(super) fn preamble(&self) -> VecDeque<Stored> {
         let (bytes, segment) = (self.index.usage().state_bytes as usize, self.options.segment_bytes as usize);
         // Padding at most doubles the preamble, and the longest record must still fit after it.

@@ -1,12 +1,14 @@
-//! Rewriting: copies the live records of the oldest segment to the archive, so that an idle or stalled group
-//! does not pin the log. The same [`Job`] compacts the archive, by copying it to its other file.
+//! Rewriting: copies the live (still needed) records of the oldest segment to a separate file, the *archive*,
+//! so that an idle or stalled group does not pin the log. The same [`Job`] compacts the archive, by copying
+//! it to its other file.
 //!
-//! A job has one operation in flight and handles one read's worth of records per turn. Appends never wait for
-//! it. It selects records by the index, which includes records that are not durable yet. Its result is
+//! A job has one operation in flight and handles one read's worth of records at a time. Appends never wait
+//! for it. It selects records by the index, which includes records that are not durable yet. Its result is
 //! therefore committed only when everything that was appended before it finished is durable.
 //!
-//! A `Drop`, a `Reset` or an entry that replaces others may void archived records. It is therefore copied to
-//! the archive even when it is dead itself. Otherwise recovery would bring those records back.
+//! A `Drop`, a `Reset` or an entry that replaces others may void archived records. Such a *tombstone* is
+//! therefore copied to the archive even when it is dead itself. Otherwise recovery would bring those records
+//! back.
 //!
 //! When the archive is longer than twice its live bytes plus a quarter of a segment, its live records are
 //! copied to the other archive file, under the archive's next *epoch* number. Segments are not rewritten
@@ -32,7 +34,7 @@ const SLACK_SEGMENTS: u64 = 4;
 /// most a quarter of a compacted archive, so compaction does not trigger itself.
 const STEP_BYTES_MIN: u64 = 16 << 10;
 const STEP_BYTES_MAX: u64 = 256 << 10;
-/// Reads grow by this factor while the log is this many segments over its budget.
+/// Reads are this many times as long while the log is at least this many segments over its budget.
 const CATCH_UP: u64 = 4;
 
 /// The most bytes that a log of several groups needs, in segments and archive, once rewriting has caught up.
@@ -40,10 +42,12 @@ const CATCH_UP: u64 = 4;
 pub fn bytes_max(live_bytes: u64, segment_bytes: u32) -> u64 {
     segments_budget(live_bytes, segment_bytes) + archive_budget(0, segment_bytes)
 }
-/// Rewriting starts only when over half of the bytes are dead, so it at most doubles the bytes written.
+/// The size of the segments above which rewriting starts. Over half of their bytes are dead by then, so
+/// rewriting at most doubles the bytes written.
 fn segments_budget(live_bytes: u64, segment_bytes: u32) -> u64 {
     2 * live_bytes + SLACK_SEGMENTS * u64::from(segment_bytes)
 }
+/// The length of the archive above which it is compacted.
 fn archive_budget(live_bytes: u64, segment_bytes: u32) -> u64 {
     2 * live_bytes + u64::from(segment_bytes / 4).max(2 * STEP_BYTES_MIN)
 }
@@ -152,10 +156,12 @@ impl Log {
         self.archive.job.is_some()
     }
 
-    /// Starts a job if the archive or the segments exceed their budget.
+    /// Starts a job if the archive or the segments exceed their budget, or an erasure needs one.
+    /// `oldest_is_pinned` means that the oldest segment still has live records.
     pub(super) fn plan_rewrite(&mut self, oldest_is_pinned: bool) {
         let (must_compact, is_wiped) = self.erasure_needs();
-        // A missing body cannot be copied, and will be restored at its current location.
+        // // Do not start while a live record's body is damaged. It cannot be copied, and will be restored at
+        // its current location.
         self.missing.retain(|_, header| self.index.is_live(header));
         if self.is_rewriting() || is_wiped || !self.missing.is_empty() {
             return;
@@ -179,8 +185,9 @@ impl Log {
     /// By how many bytes the segments exceed their budget.
     fn excess(&self) -> u64 {
         let (live, segment) = (self.index.usage().in_segments, u64::from(self.options.segment_bytes));
-        // When disk space is low, the log cannot grow into its slack, and a large copy would take the space
-        // that snapshots need.
+        // // When disk space is low, the log cannot grow by `SLACK_SEGMENTS`, so a few live bytes are
+        // rewritten early. Many are not rewritten at all, because the copy would take the space that
+        // snapshots need.
         let budget = match self.space_max.get() {
             u64::MAX => segments_budget(live, self.options.segment_bytes),
             _ if live <= segment / 4 => 2 * segment,

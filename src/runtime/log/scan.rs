@@ -244,6 +244,7 @@ struct Walker<'a> {
     source: &'a mut dyn Source,
     survey: &'a Survey,
     visit: &'a mut dyn Visitor,
+    /// The end of the valid batches so far.
     end: Option<End>,
 }
 

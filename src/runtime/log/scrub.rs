@@ -1,4 +1,6 @@
-//! Reads the whole log in the background when asked to, so that damage is found while the peers still have the entries.
+//! *Scrubbing*: reads and verifies the whole log in the background when asked to, so that damage is found
+//! while the peers still have the entries. It reads the segments from the oldest on, and then the archive,
+//! which holds the records kept from released segments.
 
 use super::Fatal;
 use super::archive::durable_header;
@@ -14,7 +16,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 const STEP_BYTES: u64 = 256 << 10;
-/// About 8 MiB a second.
+/// The pause after each read of `STEP_BYTES`, which gives about 8 MiB a second.
 const STEP_PAUSE: Duration = Duration::from_millis(32);
 
 /// Lets another thread ask a log to verify itself (a *scrub*) or to close, and learn of damage.
@@ -29,9 +31,10 @@ pub struct Health {
     /// Set when a scrub has found damage. The log continues until `may_stop` is set, so that snapshots can
     /// make the damaged entries unnecessary.
     pub is_damaged: SharedCounter,
-    /// See `is_damaged`.
+    /// Set by another thread to let a log with such damage stop.
     pub may_stop: SharedCounter,
-    /// Set when the node shuts down cleanly. The log then accepts no more records, and completes its mirror.
+    /// Set when the node shuts down cleanly. The log then accepts no more records, and completes its mirror
+    /// (the second copy of its headers).
     pub is_closing: SharedCounter,
     /// Set when the log has finished closing.
     pub is_closed: SharedCounter,
@@ -39,15 +42,18 @@ pub struct Health {
 
 #[derive(Default)]
 pub(super) struct Scrub {
-    begun: u64,
+    /// The value of `Health::scrubs_asked` when the last scrub began.
+    last_request: u64,
     /// The location of the next read, while a scrub runs. In each file it starts at the header.
     next: Option<Location>,
+    /// The checksum of the previous batch, which the next must name.
     chain: Option<Checksum>,
     /// The length of the last batch seen, which is the minimum for the next read.
     batch_bytes: u64,
     /// The length of the read in flight.
     reading: Option<u64>,
     not_before: Instant,
+    /// The damage that was found, until the log may stop for it.
     found: Option<Fatal>,
 }
 
@@ -74,8 +80,8 @@ impl Log {
             self.fail(fatal);
             return true;
         }
-        if self.scrub.next.is_none() && self.scrub.begun < self.health.scrubs_asked.get() {
-            self.scrub.begun = self.health.scrubs_asked.get();
+        if self.scrub.next.is_none() && self.scrub.last_request < self.health.scrubs_asked.get() {
+            self.scrub.last_request = self.health.scrubs_asked.get();
             self.scrub_from(Some(Location { segment: self.segments[0].sequence, position: 0 }));
         }
         let is_due = self.scrub_at().is_some_and(|at| at <= driver.now());
@@ -107,6 +113,7 @@ impl Log {
         (at.segment <= self.durable_end.segment).then_some((segment.file, end.into()))
     }
 
+    /// Submits the read at `at`, or moves on to the next file if this one is finished or has left the log.
     #[cold]
     fn read_for_scrub(&mut self, at: Location, driver: &mut dyn Driver) {
         let Some((file, end)) = self.durable_part(at).filter(|(_, end)| at.offset() < *end) else {

@@ -21,12 +21,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"QUOSUPER");
-/// The format from feature level 2 on. It adds the level, and keeps release 0.1.0 from replaying commands that it would skip.
+/// The format from feature level 2 on, which also stores the level.
 const FORMAT_WITH_LEVEL: u32 = 2;
 const LEVEL_AT: usize = 88;
 const HISTORY_AT: usize = 96;
-/// The size of one history entry: the first incarnation, the last incarnation, and the log's end plus one
-/// (zero if unknown).
+/// The size of one history entry, which covers a run of starts: the first incarnation, the last incarnation,
+/// and the number of the log's last batch plus one (zero if unknown).
 const STARTS_BYTES: usize = 24;
 
 /// A node's persistent identity and start history.
@@ -38,9 +38,10 @@ pub struct Superblock {
     pub generation: u64,
     /// Whether the log has been created. From then on, an empty log directory means that it was wiped.
     pub established: bool,
-    /// A digest of the settings that define the node's group, as of its first start. All zeros before that.
+    /// A digest of the settings that define the node's cluster, as of its first start. All zeros before that.
     pub membership: [u8; 32],
-    /// The latest starts. Release 0.1.0 ignores these bytes and zeroes them.
+    /// The latest incarnations, and where the log ended after each. Compared with what peers have seen, they
+    /// reveal a directory that was rolled back.
     pub history: History,
     /// The highest feature level that the node has voted for or seen in force.
     pub level: u64,
@@ -203,7 +204,8 @@ impl Superblock {
     ) -> Result<Superblock, SuperblockError> {
         Superblock::advance(driver, data, expected, membership, |generation| generation + 1)
     }
-    /// Like `open`, but the new generation is unique even if the directory is an older copy (`base::incarnation`).
+    /// Like `open`, but the new generation is derived from the clock and `random` too, so it is unique even
+    /// if the directory is an older copy (`base::incarnation`).
     pub fn begin(
         driver: &mut dyn Driver,
         data: &Path,
@@ -261,8 +263,9 @@ impl Superblock {
         let raised = Superblock { level, ..*self };
         raised.overwrite(data).map(|()| *self = raised)
     }
-    /// Makes all later incarnations exceed `lost`, whatever the clock says. The history still lacks `lost`,
-    /// so peers refuse the node as before.
+    /// Makes all later incarnations exceed `lost`, an incarnation that peers have seen but this directory
+    /// does not record, whatever the clock says. The history still lacks `lost`, so peers refuse the node as
+    /// before.
     pub fn skip_past(data: &Path, lost: u64) -> io::Result<()> {
         let file = path(data);
         let found = validate(&file, &std::fs::read(&file)?, None).map_err(io::Error::other)?;

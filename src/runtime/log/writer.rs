@@ -2,12 +2,17 @@
 //! out-of-order completions into one increasing durable *ticket*: the sequence number up to which all records
 //! are durable.
 //!
-//! The records of one turn become one batch and one write. Records that arrive while `window` batches are in
-//! flight wait in the ring and share the next batch, so a slower disk gets larger batches. On a saturated
-//! disk they wait even if only one write is in flight (`holds_back`).
+//! The log is a series of files, the *segments*, each of which begins with a *preamble* of the groups' newest
+//! votes and compaction records. A *token* identifies an I/O operation at its completion. A record's `place`
+//! is its slot.
+//!
+//! The records of one turn of the thread's loop become one batch and one write. Records that arrive while
+//! `window` batches are in flight wait in the ring and share the next batch, so a slower disk gets larger
+//! batches. On a saturated disk they wait even if only one write is in flight (`holds_back`).
 //!
 //! Writes of up to 8 KiB use registered buffers. Longer writes use huge pages (`io::uring::pool`), which the
-//! device handles as one segment. They are not registered, because all of them would count as locked memory.
+//! device handles as one contiguous range. They are not registered, because all of them would count as locked
+//! memory.
 //!
 //! With `log.durability = "none"`, a record counts as durable once it is handed to the log. The log then
 //! writes every 10 ms, because a write per turn would take much of a lone request's CPU time.
@@ -48,6 +53,7 @@ const HELD_BYTES_MAX: usize = 512 << 10;
 /// [`Log::start`].
 pub struct Log {
     pub(super) options: Options,
+    /// Set to 1 to sync all writes, whatever the options say.
     must_sync: SharedCounter,
     pub(super) keys: Keys,
     pub(super) index: Index,
@@ -61,8 +67,10 @@ pub struct Log {
     pub(super) free: Vec<Free>,
     pub(super) preparing: Option<super::compact::Preparing>,
     pub(super) retiring: super::retire::Retiring,
+    /// The archive, which holds the records that were still needed when their segment was released.
     pub(super) archive: super::rewrite::Archive,
     pub(super) erasing: Option<Box<super::erase::Erasing>>,
+    /// The second copy of the log's headers and short bodies, if the log keeps one.
     pub(super) mirror: Option<Box<super::mirror::Mirror>>,
     /// The records whose bodies recovery has found damaged, by their locations.
     pub(super) missing: SortedMap<Location, record::RecordHeader>,
@@ -72,12 +80,16 @@ pub struct Log {
     pub(super) cannot_allocate: bool,
     /// A moving average of the duration of batch writes.
     pub(super) recent_latency: Duration,
+    /// A moving average of the size of batch writes.
     pub(super) mean_write_bytes: usize,
+    /// Whether preparing a segment has failed for lack of disk space or file descriptors, and has not
+    /// succeeded since.
     pub(super) disk_full: bool,
     /// The errno of the last shortage of disk space or file descriptors.
     pub(super) lacking: i32,
     /// Unless it is `u64::MAX`, the log reports no more free space than this, and fills only one more file.
     pub(super) space_max: SharedCounter,
+    /// While this is 1, the log may fill further files although `space_max` is set.
     pub(super) may_grow: SharedCounter,
     /// The one further file that the log may fill while `space_max` is set.
     pub(super) from_reserve: Option<u16>,
@@ -89,7 +101,9 @@ pub struct Log {
     pub(super) file_count: u16,
     /// How many of the files have a durable directory entry. Batch headers record this count.
     pub(super) named_count: u16,
+    /// Whether the file system has refused direct I/O.
     buffered: bool,
+    /// The `Token::agent` of this log's operations.
     slot: u8,
     /// What was wrong with the torn tail that recovery truncated, if there was one.
     pub(super) torn: Option<String>,
@@ -104,6 +118,7 @@ pub struct Log {
     pub(super) durable_end: Location,
     /// The highest `oldest` that a durable batch header records.
     pub(super) oldest_stated: u32,
+    /// The batch writes in flight, oldest first.
     pub(super) flights: VecDeque<PendingWrite>,
     /// The compaction records that are not durable yet, as (batch, group, slot).
     pub(super) pending_compactions: VecDeque<(u64, GroupId, Slot)>,
@@ -112,6 +127,7 @@ pub struct Log {
     pub(super) pending_preamble: VecDeque<Stored>,
     /// A record that was taken from the source but is not in a batch yet.
     held: Option<Stored>,
+    /// The ticket of the newest record that is in a batch.
     last_ticket: Ticket,
     durable_ticket: Ticket,
     /// Whether no durability marker is needed. A marker is an empty batch that records that the earlier
@@ -135,12 +151,16 @@ pub struct Free {
     pub filled: bool,
 }
 
+/// A submitted batch, with the facts that take effect once it is durable.
 pub(super) struct PendingWrite {
     number: u64,
     done: bool,
     last_ticket: Ticket,
+    /// The oldest needed segment, as the batch's header records it.
     oldest: u32,
+    /// The archive's epoch, as the batch's header records it.
     archive_epoch: u32,
+    /// The location just after the batch.
     end: Location,
     submitted: Instant,
     /// Whether the write has failed for lack of space and has not succeeded since.
@@ -200,6 +220,7 @@ struct Building {
     used: usize,
     records: u32,
     first_ticket: Ticket,
+    /// The checksum of the last record so far.
     last: Checksum,
 }
 
@@ -429,7 +450,8 @@ impl Log {
     }
 
     /// Starts a batch whose first record takes `need` bytes, in the next segment if it does not fit into this
-    /// one. Returns `None` if the next segment is not ready.
+    /// one. `size_hint` is the size of all waiting records, or 0. Returns `None` if the next segment is not
+    /// ready.
     fn begin(&mut self, driver: &mut dyn Driver, need: usize, size_hint: usize) -> Option<Building> {
         assert!(
             need <= record::batch_bytes(self.options.body_max),
@@ -467,6 +489,8 @@ impl Log {
         self.pending_preamble = self.preamble();
     }
 
+    /// Adds the pending preamble and then records from `source` while they fit, and submits the batch.
+    /// Returns how many records it took.
     fn fill_and_submit(
         &mut self,
         driver: &mut dyn Driver,

@@ -412,26 +412,26 @@ fn float(value: f64) -> String {
 
 /// Where the core threads publish their metrics for other threads to read. Each core has one slot.
 pub struct MetricsBoard {
-    places: Vec<Mutex<Figures>>,
+    slots: Vec<Mutex<Figures>>,
 }
 
 impl MetricsBoard {
-    /// Creates a board with `places` slots for publishers.
-    pub fn new(places: usize) -> MetricsBoard {
-        MetricsBoard { places: (0..places).map(|_| Mutex::default()).collect() }
+    /// Creates a board with `slots` slots for publishers.
+    pub fn new(slots: usize) -> MetricsBoard {
+        MetricsBoard { slots: (0..slots).map(|_| Mutex::default()).collect() }
     }
 
-    /// Swaps `figures` into the slot `place`. The caller gets the previous metrics back, to clear and fill
+    /// Swaps `figures` into the slot `slot`. The caller gets the previous metrics back, to clear and fill
     /// again.
-    pub fn publish(&self, place: usize, figures: &mut Figures) {
-        std::mem::swap(&mut *lock(&self.places[place]), figures);
+    pub fn publish(&self, slot: usize, figures: &mut Figures) {
+        std::mem::swap(&mut *lock(&self.slots[slot]), figures);
     }
 
     /// The sum of some histograms at full precision. It costs far less than `figures`.
     pub fn histogram(&self, name: &str, only: &[(&str, &str)]) -> Histogram<u64> {
         let (mut sum, mut parts) = (super::latencies(), Vec::new());
-        for place in &self.places {
-            for value in lock(place).selected(name, only) {
+        for slot in &self.slots {
+            for value in lock(slot).selected(name, only) {
                 if let Value::Latency(latency) = value {
                     parts.extend_from_slice(&latency.recorded);
                 }
@@ -446,14 +446,14 @@ impl MetricsBoard {
 
     /// The sum of a family of counters or gauges, over all publishers.
     pub fn total(&self, name: &str) -> f64 {
-        self.places.iter().map(|place| lock(place).total(name, &[])).sum()
+        self.slots.iter().map(|slot| lock(slot).total(name, &[])).sum()
     }
 
     /// Returns the metrics of all publishers, merged.
     pub fn figures(&self) -> Figures {
         let mut all = Figures::default();
-        for place in &self.places {
-            let copy = lock(place).clone();
+        for slot in &self.slots {
+            let copy = lock(slot).clone();
             all.merge(&copy);
         }
         all

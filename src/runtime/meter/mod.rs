@@ -1,5 +1,5 @@
-//! Metrics: counters and HDR histograms. Each agent counts in its own plain fields, and is asked to report
-//! them about once a second.
+//! Metrics: counters and HDR histograms. Each agent (pipeline stage) counts in its own plain fields, and is
+//! asked to report them about once a second.
 //!
 //! Nothing here is on the hot path, so processing a command touches no shared counter or lock and allocates
 //! nothing for metrics.

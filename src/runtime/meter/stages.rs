@@ -3,7 +3,7 @@
 use super::Report;
 use hdrhistogram::Histogram;
 
-/// A stage in the processing of a write. Each is timed by the agent that ends it.
+/// A stage in the processing of a write. Each is timed by the component that ends it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Stage {

@@ -1,5 +1,6 @@
-//! Measures the duration of agents' turns. A long turn starves the other agents on its core, so the longest
-//! is exported as a gauge, and the run loop reports an event for each turn above its limit.
+//! Measures the duration of agents' turns. An *agent* is a pipeline stage, and a *turn* is one call in which
+//! it does a bounded amount of work. A long turn starves the other agents on its core, so the longest is
+//! exported as a gauge, and the run loop reports an event for each turn above its limit.
 
 use super::{Metered, Report};
 use std::time::Duration;

@@ -7,8 +7,8 @@ use quorate_core::wire::frame::{FrameError, HEADER_BYTES, Header, bytes_max};
 /// Assembles frames from a stream, and holds the received part of the current frame.
 pub struct Assembler {
     /// The maximum accepted frame length, in bytes.
-    most: usize,
-    /// Invariant: shorter than `wanted`.
+    length_max: usize,
+    /// The received part of the current frame. Invariant: shorter than `wanted`.
     frame: Vec<u8>,
     /// The length of the whole frame, once its header has arrived.
     wanted: Option<usize>,
@@ -17,13 +17,13 @@ pub struct Assembler {
 impl Assembler {
     /// Creates an assembler with the frame size limit that applies to `me`.
     pub fn new(me: NodeId) -> Assembler {
-        Assembler { most: bytes_max(me), frame: Vec::new(), wanted: None }
+        Assembler { length_max: bytes_max(me), frame: Vec::new(), wanted: None }
     }
     /// The frame length in `header`. Fails if it exceeds the limit.
     fn length(&self, header: &[u8; HEADER_BYTES]) -> Result<usize, FrameError> {
         match Header::parse(header)?.length {
-            found if self.most < found => {
-                Err(FrameError::Limit { what: "frame bytes", found, limit: self.most })
+            found if self.length_max < found => {
+                Err(FrameError::Limit { what: "frame bytes", found, limit: self.length_max })
             }
             length => Ok(length),
         }

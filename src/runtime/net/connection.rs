@@ -1,4 +1,6 @@
-//! The receiver's state for one connection: its stage and the bytes received on it.
+//! The receiver's state for one peer connection: its stage and the bytes received on it. After the handshake
+//! the connection is a *link*. Its frames (batches of messages) go to the `open` agent, the pipeline stage
+//! that verifies them.
 
 use super::assembler::Assembler;
 use super::handshake::Handshake;
@@ -74,7 +76,7 @@ pub struct Linked {
     frames: VecDeque<Bytes>,
     bytes: usize,
     /// When the incomplete frame began to arrive, if there is one.
-    begun: Option<Instant>,
+    frame_began_at: Option<Instant>,
 }
 
 /// The state of a connection's receive operation.
@@ -98,19 +100,19 @@ impl Linked {
             assembler: Assembler::new(me),
             frames: VecDeque::new(),
             bytes: 0,
-            begun: None,
+            frame_began_at: None,
         }
     }
     /// Consumes received bytes, and queues the complete frames.
     pub fn take(&mut self, bytes: &[u8], now: Instant) -> Result<(), FrameError> {
-        let (frames, waiting, begun) = (&mut self.frames, &mut self.bytes, &mut self.begun);
+        let (frames, waiting, frame_began_at) = (&mut self.frames, &mut self.bytes, &mut self.frame_began_at);
         self.assembler.push(bytes, |frame| {
             *waiting += frame.len();
-            *begun = None;
+            *frame_began_at = None;
             frames.push_back(frame);
         })?;
         let is_amid_frame = self.assembler.is_amid_frame();
-        self.begun = self.begun.or(Some(now)).filter(|_| is_amid_frame);
+        self.frame_began_at = self.frame_began_at.or(Some(now)).filter(|_| is_amid_frame);
         Ok(())
     }
     /// Removes the oldest complete frame.
@@ -157,7 +159,7 @@ impl Connection {
             Stage::Linked(_) if self.receiving != Receiving::On => None,
             Stage::Linked(linked) => {
                 let (silent, endless) =
-                    (self.heard.after(silence_max), linked.begun.map(|at| at.after(FRAME_MAX)));
+                    (self.heard.after(silence_max), linked.frame_began_at.map(|at| at.after(FRAME_MAX)));
                 Some(endless.map_or(silent, |endless| endless.min(silent)))
             }
         }
@@ -176,7 +178,7 @@ impl Connection {
     pub fn restart_timeouts(&mut self, now: Instant) {
         self.heard = now;
         if let Stage::Linked(linked) = &mut self.stage {
-            linked.begun = linked.begun.map(|_| now);
+            linked.frame_began_at = linked.frame_began_at.map(|_| now);
         }
     }
     /// Whether this is an accepted connection whose handshake is not complete.

@@ -35,6 +35,7 @@ impl Greeting {
             .flat_map(u64::to_le_bytes)
             .collect()
     }
+    /// Decodes a greeting: the incarnation, position and clock, and then a pair for each shard.
     pub fn decode(bytes: &[u8]) -> Option<Greeting> {
         let (header, rest) = bytes.as_chunks().0.split_first_chunk()?;
         let [incarnation, position, clock] = header.map(u64::from_le_bytes);
@@ -72,6 +73,7 @@ impl Shards {
         self.0.iter().map(|shard| seen(shard).unwrap_or_default()).collect()
     }
 
+    /// The evidence, if the greeting of `peer` shows that any shard of `me` has lost durable state.
     pub(crate) fn contradiction(&self, me: NodeId, peer: NodeId, greeting: &Greeting) -> Option<String> {
         self.0
             .iter()
@@ -83,9 +85,9 @@ impl Shards {
 /// What a member knows of its own state.
 #[derive(Clone, Debug, Default)]
 pub struct Continuity {
-    /// The starts that the superblock records.
+    /// This node's earlier incarnations, as its superblock records them, and where the log ended after each.
     pub history: History,
-    /// The newest durable batch of the log.
+    /// The number of the log's newest durable batch.
     pub position: SharedCounter,
     /// The node's feature levels.
     pub levels: Levels,
@@ -94,8 +96,8 @@ pub struct Continuity {
 }
 
 impl Continuity {
-    /// The feature level that members must support. While the store replays the log, only the superblock
-    /// knows it.
+    /// The feature level that members must support. While the store replays the log, only the level stored on
+    /// disk (in the superblock) is up to date.
     pub(crate) fn level_min(&self) -> u64 {
         self.levels.in_force.get().max(self.levels.stored.get())
     }

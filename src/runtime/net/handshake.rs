@@ -1,5 +1,5 @@
-//! The handshake state machine of one connection. It consumes and produces bytes without doing I/O, and ends
-//! with the link's keys or an error.
+//! The handshake state machine of one peer connection. It consumes and produces bytes without doing I/O, and
+//! ends with the keys of the *link* (the authenticated connection) or an error.
 //!
 //! ```text
 //! dialer                                   acceptor
@@ -10,10 +10,12 @@
 //! noise 3 (s, se)       ->
 //!                       <-                 ready, or refuse
 //! ```
+//!
 //! Either side may refuse instead, with a code and a message, so that both operators see the reason. Both
-//! hellos form the Noise prologue, so altering them in transit (another node id or shard, fewer capabilities) fails
-//! the handshake. A static key is accepted only if the configuration lists it for the node named in the
-//! hello. Between members, Noise messages 2 and 3 carry a greeting
+//! hellos form the Noise prologue, so altering them in transit (another node id or shard, fewer capabilities)
+//! fails the handshake. A static key is accepted only if the configuration lists it for the node named in the
+//! hello. Between members, Noise messages 2 and 3 carry a *greeting*: the receiver's incarnation (run) and
+//! log position that the sender last saw, by which the receiver detects that its data was rolled back
 //! (`continuity`). Post-quantum keys add the steps in `hybrid`.
 
 mod hybrid;
@@ -89,7 +91,9 @@ impl Identity {
                 | (u64::from(shard) << CAPABILITY_SHARD_SHIFT)
                 | if self.secret.is_post_quantum() { CAPABILITY_POST_QUANTUM } else { 0 }
                 | if has_hardware_aes() { CAPABILITY_AES } else { 0 }
-                // A shared ciphertext would tell a client that another one got the same reply.
+                // // With envelopes, a body that goes to several peers is encrypted only once. Native clients
+                // do not offer them, because a shared ciphertext would tell a client that another one got the
+                // same reply.
                 | if is_client(self.node) { 0 } else { CAPABILITY_ENVELOPE }
                 | if self.encrypt { CAPABILITY_ENCRYPT } else { 0 },
             incarnation: self.incarnation,
@@ -143,7 +147,9 @@ pub struct Established {
 
 /// The additional state that a member, unlike a native client, checks in a handshake.
 pub(crate) struct Member<'a> {
+    /// This shard's record of its own earlier runs, against which the peer's greeting is checked.
     pub own: &'a Continuity,
+    /// The same for the node's other shards.
     pub shards: &'a Shards,
     /// Makes the greeting for a peer.
     pub greeting: &'a dyn Fn(NodeId) -> Greeting,
@@ -159,6 +165,7 @@ pub struct Handshake {
     entropy: Zeroizing<[u8; 32]>,
     /// This side's hello as it was sent.
     hello: Vec<u8>,
+    /// The other side's hello.
     theirs: Option<Hello>,
     state: State,
     /// Received bytes that do not form a complete packet yet.
@@ -293,7 +300,9 @@ impl Handshake {
     ) -> Result<Option<Established>, HandshakeError> {
         while let Some((packet, length)) = Packet::decode(&self.inbox)? {
             let bytes: Vec<u8> = self.inbox.drain(..length).collect();
-            // A member that gets a greeting judges itself, on evidence that is authenticated.
+            // // Between members, the hello's incarnation is not checked here, because it is not
+            // authenticated. Instead, each member checks its own state against the peer's authenticated
+            // greeting.
             if let Packet::Hello(hello) = &packet
                 && (member.is_none() || is_client(hello.node))
             {
@@ -324,7 +333,7 @@ impl Handshake {
                 ),
             )),
             (State::Hello, Packet::Hello(hello)) => {
-                self.fits(identity, &hello)?;
+                self.check_hello(identity, &hello)?;
                 check_level(identity, member, &hello)?;
                 self.greet(identity, hello, bytes, out);
                 Ok(None)
@@ -345,7 +354,8 @@ impl Handshake {
         }
     }
 
-    /// Begins the cryptographic part, once both hellos are known and compatible.
+    /// Begins the cryptographic part, once both hellos are known and compatible. `bytes` is the other side's
+    /// hello as it was received.
     fn greet(&mut self, identity: &Identity, hello: Hello, bytes: &[u8], out: &mut Vec<u8>) {
         (self.theirs, self.step) = (Some(hello), 1);
         let bound = match self.side {
@@ -375,7 +385,9 @@ impl Handshake {
         Packet::Noise(message).encode(out);
     }
 
-    fn fits(&self, identity: &Identity, hello: &Hello) -> Result<(), HandshakeError> {
+    /// Refuses a hello from another cluster, with other settings, from an unexpected node or shard, or from a
+    /// node that may not dial this one.
+    fn check_hello(&self, identity: &Identity, hello: &Hello) -> Result<(), HandshakeError> {
         let (us, them) = (identity.node, hello.node);
         if hello.cluster != identity.cluster {
             return Err(refused(
@@ -432,6 +444,8 @@ impl Handshake {
         Ok(())
     }
 
+    /// Handles a Noise message: checks the peer's static key and greeting once they are known, and sends the
+    /// next message or finishes.
     fn take_noise(
         &mut self,
         identity: &Identity,
@@ -451,7 +465,7 @@ impl Handshake {
             let error = NoiseError { message };
             refused(RefusalCode::Handshake, format!("node {}: {error}", identity.node))
         })?;
-        self.key_fits(identity, &noise)?;
+        self.check_key(identity, &noise)?;
         let theirs = self.theirs.expect("a hello came before");
         let member = member.filter(|_| !is_client(theirs.node));
         // Message 1 is not authenticated.
@@ -505,7 +519,7 @@ impl Handshake {
     }
 
     /// The static key, once it is known, must be the one that the configuration lists for the node that the hello named.
-    fn key_fits(&self, identity: &Identity, noise: &Noise) -> Result<(), HandshakeError> {
+    fn check_key(&self, identity: &Identity, noise: &Noise) -> Result<(), HandshakeError> {
         let them = self.theirs.expect("a hello came before").node;
         let Some(remote) = noise.remote() else { return Ok(()) };
         let claimed = self.exchange.as_ref().and_then(|exchange| exchange.claimed(remote));
@@ -581,18 +595,18 @@ fn check_incarnation(
 ) -> Result<(), HandshakeError> {
     let (them, incarnation) = (hello.node, hello.incarnation);
     // The incarnation of another cluster's node says nothing about a member's.
-    let Some(met) =
-        incarnations.get(&them).filter(|met| incarnation < **met && hello.cluster == identity.cluster)
+    let Some(seen) =
+        incarnations.get(&them).filter(|seen| incarnation < **seen && hello.cluster == identity.cluster)
     else {
         return Ok(());
     };
     let us = identity.node;
     let text = match is_client(them) {
         true => format!(
-            "native client {them} has incarnation {incarnation}, but node {us} has seen incarnation {met}: a later process uses its key; give each process a key of its own"
+            "native client {them} has incarnation {incarnation}, but node {us} has seen incarnation {seen}: a later process uses its key; give each process a key of its own"
         ),
         false => format!(
-            "node {them} has incarnation {incarnation}, but node {us} has seen incarnation {met}: its data directory is an older copy that has lost votes and entries; replace node {them}"
+            "node {them} has incarnation {incarnation}, but node {us} has seen incarnation {seen}: its data directory is an older copy that has lost votes and entries; replace node {them}"
         ),
     };
     Err(refused(RefusalCode::StaleIncarnation, text))
@@ -842,10 +856,10 @@ mod tests {
     #[test]
     fn a_node_with_an_older_incarnation_is_refused() {
         let acceptor = identity(1);
-        let ended = |met: u64| {
+        let ended = |seen: u64| {
             let (mut hello, mut out) = (Vec::new(), Vec::new());
             Handshake::dial(&identity(2), NodeId(1), [1; 32], &mut hello);
-            let incarnations = Incarnations::from([(NodeId(2), met)]);
+            let incarnations = Incarnations::from([(NodeId(2), seen)]);
             Handshake::accept(&acceptor, [2; 32])
                 .receive(&acceptor, &incarnations, &hello, &mut out)
                 .map(|_| ())

@@ -1,8 +1,9 @@
-//! The send queue of one link. It has two priorities, and urgent frames always go first.
+//! The send queue of one link (an authenticated connection to a peer). It has two priorities, and urgent
+//! frames always go first.
 //!
 //! A link's frames share one stream, so an urgent frame must wait for the send in progress, but for nothing
-//! else. The size of one send is therefore bounded. The queue drops nothing, because the `seal` agent bounds
-//! its input.
+//! else. The size of one send is therefore bounded. The queue drops nothing, because the `seal` agent, which
+//! authenticates outgoing frames, bounds its input.
 
 use bytes::Bytes;
 use quorate_core::wire::frame::Priority;
@@ -18,6 +19,7 @@ pub const SEND_PARTS_AIM: usize = 1024;
 /// The frames that wait to be sent on one link.
 #[derive(Default)]
 pub struct Queue {
+    /// One queue per priority, the urgent one first.
     queues: [VecDeque<Sealed>; 2],
     bytes: usize,
 }

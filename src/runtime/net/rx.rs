@@ -1,4 +1,4 @@
-//! [`Rx`]: the agent that dials and accepts connections, runs handshakes, receives frames, and announces links (authenticated connections) to the other agents.
+//! [`Rx`]: the agent that dials and accepts connections, runs handshakes, receives frames, and announces links (authenticated connections) to the other agents. An agent is a task that does a bounded amount of work in each turn, which is one call from its thread's event loop.
 //!
 //! In each pair of nodes the one with the higher id dials, so there is one connection per pair and no tie to
 //! break. A newly authenticated connection replaces an older one to the same peer, because the peer may have
@@ -39,8 +39,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::Duration;
 
-/// The maximum number of unauthenticated connections. A further one displaces one of them
-/// (`unauthenticated`).
+/// The maximum number of unauthenticated connections. Beyond it, a new connection displaces an older one,
+/// which the module `unauthenticated` chooses.
 const UNAUTHENTICATED_MAX: usize = 64;
 /// The maximum number of handshakes that one turn advances. Each costs up to a quarter of a millisecond of
 /// cryptography.
@@ -79,7 +79,7 @@ pub struct PeerAddress {
     pub peer_counters: PeerCounters,
 }
 
-/// The rings to the other agents.
+/// The rings (bounded queues) to the other agents.
 pub struct Rings {
     /// Carries received frames and link changes to `open`.
     pub open: Producer<Incoming>,
@@ -95,12 +95,14 @@ pub struct Rings {
 pub struct Rx {
     settings: Settings,
     identity: Identity,
+    /// The latest incarnation (one run of a process) of each peer that has completed a handshake.
     incarnations: Incarnations,
     entropy: Box<dyn Entropy>,
     prng: Prng,
     rings: Rings,
     /// The number of bytes queued for `open`.
     load: turn::Waiting,
+    /// This agent's index on its thread. I/O tokens carry it, so that completions come back to this agent.
     slot: u8,
     listener: Option<Fd>,
     /// The listening port that the shards share, on a node with several shards.
@@ -109,6 +111,7 @@ pub struct Rx {
     accept_at: Option<Instant>,
     /// The connections by id, oldest first. Ids increase, and a link has the id of its connection.
     connections: SortedMap<u64, Connection>,
+    /// The id of the newest connection.
     last_connection: u64,
     peers: SortedMap<NodeId, Peer>,
     /// The connections whose handshake has unprocessed bytes.
@@ -121,23 +124,30 @@ pub struct Rx {
     due: Instant,
     /// The last reason for which an unauthenticated connection was refused.
     last_refusal: String,
+    /// During a key rotation, which of this node's two keys each dialer has refused.
     refused_keys: unauthenticated::RefusedKeys,
     /// Tracks the current membership, in a group whose members can change.
     following: Option<Following>,
-    /// The state for rollback detection. A native client has none.
+    /// This node's own state, against which handshakes check whether its disk was rolled back. A native
+    /// client has none.
     continuity: Option<Continuity>,
+    /// The same state for all shards of this node, because one handshake checks all of them.
     shards: Shards,
     /// Whether a group of the node tolerates Byzantine members now, although group 1 may not.
     has_byzantine_group: Box<dyn Fn() -> bool + Send>,
     /// Gives the address to dial in place of a peer's configured one.
     redirects: Redirect,
+    /// Appends extra bytes to the refusal of a node that is not a member.
     notice: Option<RefusalNotice>,
+    /// Further addresses to try for peers that may have moved.
     alternatives: addresses::Alternatives,
     /// The feature level that all links were checked against.
     level_checked: u64,
     /// Peers that have shown that this node has lost durable state.
     contradicted_by: NodeSet,
+    /// On a native client, the nodes' refusals, which decide when the client must exit.
     rejections: rejections::Rejections,
+    /// Set when the process must stop, with the reason.
     failure: Option<String>,
     counters: Counters,
 }
@@ -147,6 +157,7 @@ struct Peer {
     peer_counters: PeerCounters,
     /// Whether this node is the one that dials.
     dials: bool,
+    /// Whether a connection attempt is in progress.
     dialling: bool,
     /// When to dial next. Set for a peer that this node dials, while there is neither a connection nor an
     /// attempt.
@@ -156,7 +167,7 @@ struct Peer {
     connection: Option<u64>,
     /// The last reason for which the link could not be established. A repeated reason is reported only once.
     refused: String,
-    /// The source of the peer's last link.
+    /// The network address from which the peer's last link came.
     source: Source,
 }
 
@@ -174,6 +185,7 @@ impl Peer {
             source: None,
         }
     }
+    /// The time until which the peer is refused because it flooded this node.
     fn blocked_until(&self) -> Instant {
         Instant(self.peer_counters.blocked_until.get())
     }
@@ -224,6 +236,7 @@ pub struct Counters {
     pub events_dropped: u64,
 }
 
+/// The kind of an I/O operation. It is stored in the top byte of the operation's token.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 enum Kind {
@@ -286,7 +299,8 @@ impl Rx {
         self.continuity = Some(continuity);
         self
     }
-    /// While `has_byzantine_group` holds, one peer's claim of a rollback does not stop this node.
+    /// While `has_byzantine_group` returns true, a single peer's claim that this node has lost durable state
+    /// does not stop this node.
     #[must_use]
     pub fn distrusting(self, has_byzantine_group: impl Fn() -> bool + Send + 'static) -> Rx {
         Rx { has_byzantine_group: Box::new(has_byzantine_group), ..self }
@@ -306,9 +320,11 @@ impl Rx {
         self.counters
     }
 
+    /// Builds the token of an I/O operation. `value` is a connection's id, or a peer's id for `Connect`.
     fn token(&self, kind: Kind, value: u64) -> Token {
         Token { agent: self.slot, value: (kind as u64) << 56 | value }
     }
+    /// Makes sure that the agent checks its deadlines no later than `at`.
     fn due_by(&mut self, at: Instant) {
         self.due = self.due.min(at);
     }

@@ -1,5 +1,4 @@
-//! [`Tx`]: sends authenticated frames. Each link has at most one send outstanding, and the next send carries
-//! the frames queued meanwhile.
+//! [`Tx`]: sends authenticated frames to peers. Each link (an authenticated connection) has at most one send outstanding, and the next send carries the frames queued meanwhile.
 
 use super::queue::Queue;
 use crate::io::{Agent, Completion, Driver, Fd, Op, Outcome, Token};
@@ -22,6 +21,7 @@ pub struct Tx {
     peer_counters: BTreeMap<NodeId, PeerCounters>,
     /// The peers that have or once had a link.
     peers: SortedMap<NodeId, Peer>,
+    /// This agent's index on its thread. I/O tokens carry it, so that completions come back to this agent.
     slot: u8,
     counters: Counters,
 }
@@ -75,6 +75,7 @@ impl Tx {
         Tx { stall_max, frames, links, peer_counters, peers, slot: 0, counters: Counters::default() }
     }
 
+    /// Applies the pending link changes, and returns their number.
     fn take_links(&mut self) -> usize {
         let mut done = 0;
         while let Some(change) = self.links.pop() {
@@ -100,6 +101,8 @@ impl Tx {
         done
     }
 
+    /// Moves the pending frames to the queues of their links, and returns their number. The shared counter
+    /// `left` counts the bytes that have left this agent, whether sent or discarded.
     fn take_frames(&mut self) -> usize {
         let mut done = 0;
         while let Some(frame) = self.frames.pop() {
@@ -120,6 +123,8 @@ impl Tx {
         done
     }
 
+    /// Starts a send on each idle link that has frames, and gives up the links whose send has stalled.
+    /// Returns the number of links affected.
     fn send(&mut self, driver: &mut dyn Driver) -> usize {
         let (now, mut done) = (driver.now(), 0);
         for (id, peer) in &mut self.peers {
@@ -154,6 +159,7 @@ impl Peer {
         self.peer_counters.left.add(bytes as u64);
         bytes as u64
     }
+    /// Stops sending on the link, and asks the receiver (`rx`) to close it.
     fn give_up(&mut self) {
         if let Some(link) = &mut self.link {
             link.given_up = true;

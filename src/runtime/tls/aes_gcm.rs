@@ -22,6 +22,7 @@ use std::sync::LazyLock;
 pub(super) static SUITES: LazyLock<Vec<SupportedCipherSuite>> =
     LazyLock::new(|| DEFAULT_CIPHER_SUITES.iter().map(|suite| on_ring(*suite).unwrap_or(*suite)).collect());
 
+/// The same suite with the AES-GCM of `ring`, or `None` if it is not a TLS 1.3 AES-GCM suite.
 fn on_ring(suite: SupportedCipherSuite) -> Option<SupportedCipherSuite> {
     let aead_alg = match suite.suite() {
         CipherSuite::TLS13_AES_128_GCM_SHA256 => const { &AesGcm(&aead::AES_128_GCM) },

@@ -15,6 +15,7 @@ use std::path::Path;
 use time::{Duration, OffsetDateTime};
 use zeroize::Zeroizing;
 
+/// How long a new CA's certificate is valid. A revocation list's next update is set equally far ahead.
 const AUTHORITY_DAYS: u32 = 3650;
 /// A certificate is valid from this long ago, for hosts whose clocks are behind.
 const BACKDATE: Duration = Duration::DAY;
@@ -147,6 +148,7 @@ impl Authority {
         Ok(pem)
     }
 
+    /// Checks that a client would accept `issued` at the time `at`, in seconds since 1970.
     fn verify(&self, issued: &CertificateDer<'_>, at: i64) -> Result<(), Box<dyn std::error::Error>> {
         if self.certificate.expires < at {
             return Err(format!("the CA expired on {}", self.certificate.expiry_date()).into());

@@ -20,14 +20,16 @@ pub(super) struct Connection {
     pub input: Vec<u8>,
     /// Whether any byte has arrived.
     pub has_input: bool,
-    /// Set once nothing more will be decrypted.
+    /// Set once nothing more will be decrypted: `Ok` if the peer has closed the connection, and otherwise the
+    /// error.
     pub end: Option<io::Result<()>>,
     /// The token of the user's outstanding `Receive`.
     pub receiver: Option<Token>,
     /// The user's outstanding `Send`.
     pub sender: Option<Sender>,
-    /// The state of the layer's own operations on the socket.
+    /// The state of the layer's own receive operation on the socket.
     pub receive: Receive,
+    /// Whether the layer has a send outstanding on the socket.
     pub is_sending: bool,
 }
 
@@ -87,6 +89,7 @@ impl Connection {
         Certificate::parse(self.session.peer_certificates()?.first()?)?.name
     }
 
+    /// Processes received bytes. The output goes to `records`, and a close or an error to `end`.
     pub fn decrypt(&mut self, bytes: &[u8]) {
         if self.end.is_none() {
             self.end = match self.records.run(&mut self.session, Task::Decrypt(bytes)) {
@@ -99,6 +102,7 @@ impl Connection {
         }
     }
 
+    /// Encrypts `parts` into `records`, and returns the length of the plaintext.
     pub fn encrypt(&mut self, parts: &[Bytes]) -> io::Result<usize> {
         for run in parts.chunk_by(|a, b| a.len().max(b.len()) < OWN_RECORD_BYTES) {
             match run {

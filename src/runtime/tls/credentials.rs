@@ -28,11 +28,13 @@ pub struct Credentials {
     loaded: Latest<Loaded>,
     /// Held while the files are read or written, so that a reload never sees a half-finished renewal.
     files: Arc<Mutex<()>>,
+    /// The number of times that changed files were loaded.
     pub(super) reloads: SharedCounter,
     /// 1 while the files have changed but cannot be used, so that the previous credentials are still served.
     is_stale: SharedCounter,
 }
 
+/// Everything that is built from one version of the TLS files.
 struct Loaded {
     clients: Arc<ServerConfig>,
     admin: Arc<ServerConfig>,

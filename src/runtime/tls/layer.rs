@@ -3,7 +3,10 @@
 //! The user submits socket operations to the layer and gets completions from it, under the driver's contract
 //! and in plaintext. `Accepted` and `Connected` come only after the handshake, so a half-finished handshake
 //! never occupies one of the user's connections. The layer itself limits the number of handshakes, their
-//! duration and their CPU time per turn.
+//! duration and their CPU time per turn (one pass of the thread's event loop).
+//!
+//! A token identifies an operation in its completion. A connection's *origin* is the user's `Accept` or
+//! `Connect` operation that created it.
 
 use super::connection::{Connection, Phase, Receive, Sender};
 use super::records::Session;
@@ -51,8 +54,10 @@ pub struct Layer {
     /// The connections in the phase `Closing`, ordered by deadline. Some may have been removed already.
     closing: VecDeque<(Instant, u64)>,
     events: Events,
-    /// The buffers that the user has not recycled, by `BufferId`.
+    /// The plaintext buffers that were handed to the user with `Received`, by `BufferId`. A recycled buffer
+    /// is empty.
     lent: Vec<Vec<u8>>,
+    /// The indexes in `lent` that can be reused.
     free: Vec<u16>,
     counts: Counts,
     /// The credentials' reload count when the open connections were last checked for revocation.
@@ -95,6 +100,7 @@ enum Event {
     Other(Outcome, bool),
 }
 
+/// The numbers of handshakes, by outcome.
 #[derive(Default)]
 struct Counts {
     completed: u64,
@@ -140,6 +146,8 @@ impl Layer {
 
     // ---- from the user ------------------------------------------------------------------------------------------
 
+    /// Handles one of the user's operations. `Accept` and `Connect` go to the driver under a token of the
+    /// layer. The others act on the TLS state of their socket.
     pub(super) fn submit(&mut self, op: Op, token: Token, driver: &mut dyn Driver) {
         let (Op::Receive { fd } | Op::StopReceive { fd } | Op::Send { fd, .. } | Op::Close { fd }) = op
         else {
@@ -222,6 +230,7 @@ impl Layer {
         self.connections.get(self.open.get(&fd)?)?.peer_name()
     }
 
+    /// Queues a completion for the user. Every outcome but `Accepted` ends its operation.
     fn emit(&mut self, token: Token, outcome: Outcome) {
         let last = !matches!(outcome, Outcome::Accepted(_));
         self.events.push(token, Event::Other(outcome, last));
@@ -275,6 +284,8 @@ impl Layer {
         self.advance(id, driver);
     }
 
+    /// Processes bytes from the socket. An open connection decrypts them at once. Handshake bytes are
+    /// buffered for `work`, and a client that does not begin with TLS gets an error in plaintext.
     fn handle_input(&mut self, id: u64, bytes: &[u8]) {
         let connection = self.connections.get_mut(&id).expect("the caller found it");
         let is_first = !std::mem::replace(&mut connection.has_input, true);
@@ -452,6 +463,8 @@ impl Layer {
         }
     }
 
+    /// Counts a failed handshake. A client layer reports it to the user, and a server layer keeps a
+    /// certificate's refusal for the log.
     fn fail_handshake(&mut self, origin: Token, error: io::Error) {
         self.counts.failed += 1;
         if matches!(self.side, Side::Client(_)) {

@@ -67,16 +67,18 @@ pub(super) enum Task<'a> {
 pub(super) struct Records {
     /// Received, and not yet a whole record or handshake message. rustls keeps offsets into it.
     unfinished: Vec<u8>,
-    /// Decrypted, and not yet given to the user.
+    /// Decrypted bytes that the agent above the TLS layer has not received yet.
     pub plaintext: Vec<u8>,
     /// Encrypted, and not yet given to the driver.
     pub ciphertext: Vec<u8>,
     pub has_peer_closed: bool,
-    /// rustls must see no input after an error.
+    /// Whether an error has occurred. rustls must see no input after one.
     has_failed: bool,
 }
 
 impl Records {
+    /// Runs `task`, and appends its output to `plaintext` and `ciphertext`. After an error, every further
+    /// call fails.
     pub fn run(&mut self, session: &mut Session, task: Task<'_>) -> io::Result<()> {
         if self.has_failed {
             return Err(io::ErrorKind::BrokenPipe.into());

@@ -7,6 +7,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, Server
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
+/// The host name in the certificate that both sides derive.
 const NAME: &str = "quorate.invalid";
 /// What precedes an Ed25519 seed in PKCS#8 (RFC 8410).
 const KEY_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";

@@ -1,4 +1,9 @@
-//! [`Conformance`]: checks each message of a correct member against the messages that it had received. It reads no state of the member.
+//! [`Conformance`] checks each message of a correct HoneyBadgerBFT member against the messages that it had
+//! received. It reads no state of the member.
+//!
+//! Each proposal has a binary agreement that runs in rounds. In a round, members send `Estimate` (the paper's
+//! BVAL), `Accepted` (AUX), `Confirmed` (CONF) and their share of the common coin. The module `epochs` lists
+//! the properties.
 
 use crate::violation::hold;
 use quorate_consensus::honeybadger::attacks::{Packet, Target};
@@ -16,12 +21,13 @@ type RoundId = (u64, NodeId, u8);
 
 pub(super) struct Conformance<'a> {
     target: &'a Target,
-    /// By receiver.
+    /// The votes received, by receiver and round.
     received: SortedMap<(NodeId, RoundId), Votes>,
-    /// The shares that correct members have sent.
+    /// The coin shares that correct members have sent, by round.
     coins: SortedMap<RoundId, Combiner>,
+    /// The round in which each coin share was first sent, by its bytes.
     shares: SortedMap<Vec<u8>, RoundId>,
-    /// By member and epoch, the proposers on whose proposals it has decided.
+    /// By member and epoch, the proposers whose binary agreements the member has decided.
     decided: SortedMap<(NodeId, u64), NodeSet>,
 }
 
@@ -30,7 +36,9 @@ pub(super) struct Conformance<'a> {
 struct Votes {
     estimates: [NodeSet; 2],
     accepted: [NodeSet; 2],
+    /// The senders of a CONF vote with only this value.
     confirmed_only: [NodeSet; 2],
+    /// The senders of any CONF vote.
     confirmed: NodeSet,
 }
 
@@ -70,6 +78,7 @@ impl Conformance<'_> {
         }
     }
 
+    /// Checks that the votes which `member` has received justify the vote that it sends.
     fn voted(&mut self, member: NodeId, id: RoundId, vote: Vote) {
         let (quorum, votes) = (self.target.quorum, self.votes(member, id));
         let live = quorum.n() - quorum.f();
@@ -105,7 +114,8 @@ impl Conformance<'_> {
         );
     }
 
-    /// Whether the previous round can have ended with this estimate: as its single value, or as its coin.
+    /// Whether the member may begin this round with the estimate `value`: in the previous round, `value` was
+    /// either the only value left, or the coin. Only every third round has a CONF step and a real coin.
     fn may_begin(&mut self, member: NodeId, (epoch, proposer, round): RoundId, value: bool) -> bool {
         let Some(before) = round.checked_sub(1).map(|round| (epoch, proposer, round)) else { return true };
         let (quorum, votes) = (self.target.quorum, self.votes(member, before));

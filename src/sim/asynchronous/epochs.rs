@@ -1,4 +1,6 @@
-//! [`Trial`]: single epochs of the production code under the scheduler and the Byzantine members, without clocks, disks or timers.
+//! [`Trial`] runs single epochs of the real HoneyBadgerBFT code against the adversarial scheduler and
+//! Byzantine members, without clocks, disks or timers. An *epoch* decides one subset of the members'
+//! proposals, with one binary agreement for each.
 //!
 //! Nothing is retransmitted here, so an epoch that ends does so without any timeout.
 //!
@@ -6,8 +8,10 @@
 //!
 //! - `hb-termination`: Every correct member gets a result, and no agreement passes round 120.
 //! - `hb-same-subset`: Their results are equal.
-//! - `hb-subset-validity`: The result holds `n - f` proposals less those of Byzantine members, and the correct ones are unaltered.
-//! - `hb-justified-votes`: Each vote follows from the votes that its sender has received, and from the true coin.
+//! - `hb-subset-validity`: The result holds at least `n - f` proposals, minus one for each Byzantine member,
+//!   from correct members and unaltered.
+//! - `hb-justified-votes`: Each vote follows from the votes that its sender has received, and from the true
+//!   coin.
 //! - `hb-coin-secrecy`: A member releases its share of a coin only after `n - f` CONF votes.
 //! - `hb-fresh-coin`: No share is used for two coins.
 //! - `hb-proposal-secrecy`: A member releases a decryption share only after all agreements have decided.
@@ -28,7 +32,8 @@ const SAME_SUBSET: &str = "hb-same-subset";
 const SUBSET_VALIDITY: &str = "hb-subset-validity";
 const ACCUSATION: &str = "no-correct-node-is-accused";
 
-/// These rounds hold 40 real coins, each of which makes all estimates equal with probability 1/2.
+/// The highest round that an agreement may reach. Every third round has a real coin, and each of those 40
+/// makes all estimates equal with probability 1/2.
 const ROUND_MAX: u8 = 120;
 const EPOCHS: u64 = 2;
 
@@ -67,7 +72,7 @@ struct Run {
     corrupted: NodeSet,
     attackers: Attackers,
     scheduler: Scheduler,
-    /// Oldest first.
+    /// The messages in flight, oldest first.
     pending: Vec<Packet>,
     /// The steps of the correct members.
     trace: Vec<Step>,
@@ -116,6 +121,7 @@ impl Run {
         Run { prng, setups, target, corrupted, attackers, scheduler, pending, trace, findings }
     }
 
+    /// Runs one epoch: every member proposes, all messages are delivered, and the results are checked.
     fn play(&mut self, epoch: u64) {
         let id = (self.target.epoch_id)(epoch);
         let mut states: Vec<Epoch> = self.setups.iter().map(|setup| Epoch::new(setup, id)).collect();
@@ -136,6 +142,8 @@ impl Run {
         self.check_results(epoch, &states);
     }
 
+    /// Queues a member's messages, after the attackers have altered those of a Byzantine member. Checks that
+    /// a correct member accuses only Byzantine ones.
     fn send(&mut self, from: NodeId, epoch: u64, out: Output) {
         let is_correct = !self.corrupted.contains(from);
         for (accused, violation) in out.faults.into_iter().filter(|_| is_correct) {

@@ -1,8 +1,9 @@
 //! The adversary of HoneyBadgerBFT: it controls `f` members, sees all messages and chooses their order, but
 //! delivers each one eventually.
 //!
-//! `Asynchronous` runs it in a [`World`](crate::World), and [`Trial`] runs it against single epochs. The
-//! Byzantine members' messages come from [`Attackers`], which real nodes can run too.
+//! `Asynchronous` runs it in a [`World`](crate::World), and [`Trial`] runs it against single epochs (rounds
+//! of the protocol, each of which decides one set of proposals). The Byzantine members' messages come from
+//! [`Attackers`], which real nodes can run too.
 
 mod conformance;
 mod epochs;
@@ -63,7 +64,8 @@ pub(crate) fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option
         Strategy::LoneDecision,
     ][prng.below(5) as usize];
     let strategy = if options.faults.has(Fault::Hunt) { strategy } else { Strategy::Random };
-    // Other attacks would mostly keep the attacked agreement from starting with different inputs.
+    // These strategies need the correct members to start a binary agreement with different inputs. Other
+    // attacks would mostly prevent that, so usually leave them out.
     let attacks = if strategy.needs_byzantine_members() && prng.chance(2, 3) { &[][..] } else { &attacks };
     let delay_max = Duration::from_millis(10 << prng.below(7));
     let adversary =
@@ -71,6 +73,7 @@ pub(crate) fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option
     (strategy != Strategy::Random || !corrupted.is_empty()).then(|| Box::new(adversary) as _)
 }
 
+/// The public facts of group 1 that an attacker needs: its members, quorum and threshold keys.
 fn target(common: &Common) -> Target {
     Target::new(ClusterId::default(), GROUP_ONE, &common.genesis(members(common.nodes)))
         .expect("the group has threshold keys")

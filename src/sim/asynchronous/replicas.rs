@@ -1,8 +1,9 @@
-//! [`ReplicaChecks`]: the properties of whole HoneyBadger replicas, across epochs and restarts.
+//! [`ReplicaChecks`]: the properties of whole HoneyBadger replicas, across restarts and epochs. An *epoch* here is one round of the protocol, which decides a set of proposals.
 //!
-//! - `hb-bounded-epochs`: A replica holds the messages of at most two windows of epochs.
+//! - `hb-bounded-epochs`: A replica holds the messages of at most `2 * WINDOW` epochs.
 //! - `hb-once-per-epoch`: An epoch commits a batch at most once.
-//! - `hb-agreed-time`: An epoch's timestamp lies between two clocks that correct members proposed, or equals the previous one.
+//! - `hb-agreed-time`: An epoch's timestamp lies between two clocks that correct members proposed, or equals
+//!   the previous one.
 
 use crate::violation::hold;
 use quorate_consensus::honeybadger::{HoneyBadger, Proposal, WINDOW};
@@ -49,7 +50,8 @@ impl ReplicaChecks {
     /// Checks a newly committed entry.
     pub fn committed(&mut self, entry: &Entry) {
         let (epoch, Entry { slot, stamp, origin, sequence, .. }) = (entry.term.0, entry);
-        // The term of a reconfiguration request names the end of its membership, and not the epoch that decided it.
+        // Check the timestamp at the first entry of each epoch. Skip reconfiguration requests: their term is
+        // the epoch at which the old membership ends, not the epoch that decided them.
         if self.last.0 != epoch && origin.node != OPERATOR {
             self.batches.clear();
             let is_between = |(low, high): &(Stamp, Stamp)| low <= stamp && *stamp <= self.last.1.max(*high);

@@ -1,15 +1,18 @@
-//! [`Split`]: MacBrough's attack on binary agreement (amiller/HoneyBadgerBFT#59). Without the CONF step, the agreement never ends.
+//! [`Split`]: MacBrough's attack on binary agreement (amiller/HoneyBadgerBFT#59). Without the CONF step, in which members exchange their sets of accepted values before they reveal the coin, the agreement never ends.
 //!
 //! One correct member is the *laggard*. In each round:
 //!
-//! 1. Half of the other correct members accept `false` first and half accept `true` first. They end with both values and adopt the coin.
+//! 1. Half of the other correct members accept `false` first and half accept `true` first. They end with both
+//!    values and adopt the coin.
 //! 2. Their shares reveal the coin. Until then, the laggard receives nothing of the round.
-//! 3. The laggard receives only the opposite of the coin, and adopts that. So the estimates differ again, and nobody has decided.
+//! 3. The laggard receives only the opposite of the coin, and adopts that. So the estimates differ again, and
+//!    nobody has decided.
 //!
-//! With CONF, the laggard must wait for the sets of the others, which hold both values, so it adopts the coin too.
+//! With CONF, the laggard must wait for the sets of the others, which hold both values, so it adopts the coin
+//! too.
 //!
-//! A variant gives the laggard only the coin's value in round 0, so that it decides alone. The Byzantine members then fall silent, and the
-//! others depend on the votes of a member that has decided.
+//! A variant gives the laggard only the coin's value in round 0, so that it decides alone. The Byzantine
+//! members then fall silent, and the others depend on the votes of a member that has decided.
 
 use quorate_consensus::honeybadger::attacks::{Packet, Target, invalid_share};
 use quorate_consensus::honeybadger::{Bits, Content, Message, Vote};
@@ -25,6 +28,7 @@ pub(super) struct Split {
     /// The attacked agreement is about this Byzantine member's proposal.
     proposer: NodeId,
     laggard: NodeId,
+    /// Selects the variant in which the laggard decides alone in round 0.
     decides_alone: bool,
     /// By epoch and round.
     rounds: SortedMap<(u64, u8), Round>,
@@ -33,7 +37,9 @@ pub(super) struct Split {
 /// What the correct members have sent in a round.
 #[derive(Default)]
 struct Round {
+    /// The senders of an `Estimate` vote, by its value.
     estimates: [NodeSet; 2],
+    /// The senders of an `Accepted` vote.
     accepted: NodeSet,
     /// Those that have finished waiting for `Accepted` votes.
     finished: NodeSet,
@@ -48,11 +54,14 @@ impl Split {
         Split { target, corrupted, proposer, laggard, decides_alone, rounds: SortedMap::new() }
     }
 
+    /// Whether the message belongs to the attacked agreement.
     pub fn concerns(&self, packet: &Packet) -> bool {
         packet.message.proposer == self.proposer
             && matches!(packet.message.content, Content::Vote(..) | Content::Decided(_))
     }
 
+    /// Records a correct member's vote. Once the coin is known, makes the Byzantine members vote for the
+    /// value that the laggard is to adopt.
     pub fn observe(&mut self, packet: &Packet, out: &mut Vec<Packet>) {
         let Packet { from, epoch, .. } = *packet;
         let Content::Vote(number, vote) = packet.message.content else { return };
@@ -83,6 +92,9 @@ impl Split {
         }
     }
 
+    /// Whether to hold a message back. A member other than the laggard gets estimates of only its first value
+    /// until it has accepted that. The laggard gets no vote before the coin is known, and then only those for
+    /// the value that it is to adopt.
     pub fn blocks(&self, packet: &Packet) -> bool {
         let Packet { to, epoch, .. } = *packet;
         if self.corrupted.contains(to) {

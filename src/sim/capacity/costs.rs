@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// The built-in calibration, which `plan calibrate` has fitted on the 2-core host of `docs/reference/performance.md`.
 pub(super) const DEFAULT: &str = include_str!("default.json");
-/// The ranks of `Calibration::sync_us`, in thousandths.
+/// The quantiles that `Calibration::sync_us` holds, in thousandths.
 const RANKS: [u64; 5] = [0, 500, 900, 990, 999];
 
 /// An amount for each kind of work: either counts, or the microseconds that one unit takes.
@@ -129,7 +129,7 @@ impl Calibration {
         }
     }
 
-    /// The ranks of a sorted sample that make up `sync_us`.
+    /// Picks the values of `sync_us` from a sorted sample.
     pub fn percentiles(sorted_us: &[f64]) -> [f64; 5] {
         RANKS.map(|rank| sorted_us[sorted_us.len() * rank as usize / 1000])
     }

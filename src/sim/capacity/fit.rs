@@ -7,10 +7,11 @@ use crate::options::ProtocolName;
 use quorate_core::base::Arrange;
 use quorate_runtime::config::cores::Role;
 
+/// How often the costs are fitted.
 const ROUNDS: usize = 3;
 /// How strongly a cost is held near its built-in value, scaled to this host. It decides where the benchmarks cannot tell two costs apart.
 const PRIOR_WEIGHT: f64 = 0.02;
-/// The one-way delays over loopback in one replicated write.
+/// The number of one-way delays over loopback in one replicated write.
 const HOPS: f64 = 4.0;
 
 /// What `bench` has measured for a [`Setup`].
@@ -46,8 +47,9 @@ pub fn role_probes() -> Vec<Setup> {
     [(ProtocolName::Raft, 3), (ProtocolName::Pbft, 4)].map(probe).into()
 }
 
-/// Finds the factors that give each role its measured share of a node's CPU time. Only shares are used, because threads that compete for
-/// the cores of one host cost more than they do on cores of their own.
+/// Finds the factors that give each role (a stage of the node's pipeline) its measured share of a node's CPU
+/// time. Only shares are used, because threads that compete for the cores of one host cost more than they do
+/// on cores of their own.
 pub fn fit_roles(fitted: &Calibration, samples: &[RoleSample]) -> RoleFactors {
     let ratios = |sample: &RoleSample| share_ratios(&sample.setup.predict(fitted).role_us, &sample.threads);
     let ratios: Vec<(Role, f64)> = samples.iter().flat_map(ratios).collect();
@@ -97,7 +99,8 @@ pub fn probes() -> Vec<Setup> {
     probes.into_iter().map(probe).chain([Setup { shards: 2, ..Setup::new(Raft, 5) }]).collect()
 }
 
-/// `host` has this host's cores and disk, and the costs from which the fit starts.
+/// Fits the CPU costs, the delays and the memory of a process to `samples`. `host` has this host's cores and
+/// disk, and the costs from which the fit starts.
 pub fn fit(host: &Calibration, samples: &[Sample]) -> Calibration {
     let mut fitted = host.clone();
     for round in 0..=ROUNDS {
@@ -143,7 +146,9 @@ fn geometric_mean(ratios: impl Iterator<Item = f64>) -> f64 {
     (logarithms.iter().sum::<f64>() / logarithms.len().max(1) as f64).exp()
 }
 
-/// The positive costs that minimise the squared relative errors of `rows`, each with its counts and its total. By coordinate descent.
+/// Finds, by coordinate descent, the positive costs that minimise the squared relative errors of `rows`. Each
+/// row has the counts of work and the measured total. The costs are held near `prior`, scaled to the measured
+/// speed.
 pub(super) fn least_squares<const N: usize>(rows: &[([f64; N], f64)], prior: [f64; N]) -> [f64; N] {
     let total = |counts: &[f64; N], costs: &[f64; N]| {
         counts.iter().zip(costs).map(|(count, cost)| count * cost).sum::<f64>()

@@ -1,4 +1,5 @@
-//! [`Generator`]: the clients. It sends pipelines of commands, as `bench` does, and records their latencies.
+//! [`Generator`] models the clients. It sends pipelines of commands, as `bench` does, and records their
+//! latencies. In an *open loop* it sends at a fixed rate, and in a closed loop as soon as replies arrive.
 
 use super::Setup;
 use hdrhistogram::Histogram;
@@ -16,6 +17,7 @@ pub(super) struct Pipeline {
     /// It holds no write, so it bypasses the log.
     pub is_read_only: bool,
     pub has_failed: bool,
+    /// The time from which the latency counts.
     pub due: Instant,
 }
 
@@ -23,11 +25,11 @@ pub(super) struct Generator<'a> {
     setup: &'a Setup,
     begins: Instant,
     prng: Prng,
-    /// The commands and the pipelines that were sent since the load began.
+    /// The number of commands sent since the load began. `pipelines` counts their pipelines.
     sent: u64,
     pipelines: usize,
     in_flight: u64,
-    /// Since the last `reset`, in nanoseconds.
+    /// The latencies since the last `reset`, in nanoseconds.
     pub latencies: Histogram<u64>,
     pub failed: u64,
     pub answered_pipelines: u64,
@@ -99,10 +101,12 @@ impl<'a> Generator<'a> {
         self.due_at(self.sent).filter(|_| has_space).map(|due| due.max(now.after(TICK)))
     }
 
+    /// The number of commands that are due by `now`. Unlimited in a closed loop.
     fn due_by(&self, now: Instant) -> u64 {
         let elapsed = u128::from(now.0 - self.begins.0);
         self.setup.rate.map_or(u64::MAX, |rate| (elapsed * u128::from(rate) / 1_000_000_000) as u64 + 1)
     }
+    /// When the command with this number is due. `None` in a closed loop.
     fn due_at(&self, command: u64) -> Option<Instant> {
         let after = (u128::from(command) * 1_000_000_000).div_ceil(self.setup.rate?.into());
         Some(Instant(self.begins.0 + after as u64))

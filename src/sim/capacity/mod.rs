@@ -1,6 +1,10 @@
 //! The capacity planner: a discrete-event simulation that runs the real shards and protocol cores on modelled
 //! CPU cores, disks and links.
 //!
+//! A *role* is a stage of a node's pipeline, such as `rx`, `log` or `store`. A *pipeline* of a client is a
+//! series of commands that it sends together. In a *closed loop* clients send as soon as they have replies,
+//! and in an *open loop* at a fixed rate.
+//!
 //! - `costs` holds the cost of each kind of work on one kind of host. `fit` derives the costs from
 //!   benchmarks.
 //! - `load` is the load generator. `node` is one shard of a node, which counts its work. `partition` is one
@@ -98,7 +102,7 @@ pub struct Prediction {
     pub leader_changes: u64,
     /// The threads of the node that has the busiest thread.
     pub threads: Vec<ThreadLoad>,
-    /// The CPU time of each role on the busiest node, in proportion.
+    /// The CPU time of each role on the busiest node. Only the ratios are meaningful.
     role_us: [f64; roles::ROLES],
     /// The work of all nodes per command.
     work: Work,
@@ -189,12 +193,13 @@ impl Setup {
         self.cores.map_or(1, |cores| (cores / self.shards).clamp(1, CORES_MAX))
     }
 
-    /// The index of the replica that leads a shard's partition number `place`.
+    /// The index of the replica that leads the `place`-th partition of a shard.
     fn leader_of(&self, place: usize) -> usize {
         place * self.shards % (self.nodes / self.regions)
     }
 
-    /// The shard that a connection talks to: its partition's leader, or without one each node of the first region in turn.
+    /// The shard that a connection talks to, as an index among the shards of all nodes: that of its
+    /// partition's leader or, in a leaderless protocol, of each node of the first region in turn.
     fn entry(&self, connection: usize, partitions: usize) -> usize {
         let partition = connection % partitions;
         let index = match self.protocol.capabilities().is_leaderless() {
@@ -204,6 +209,7 @@ impl Setup {
         partition % self.shards * self.nodes + index
     }
 
+    /// The most commands in flight, over all connections.
     fn window(&self) -> u64 {
         (self.connections * self.in_flight) as u64
     }
@@ -213,7 +219,7 @@ impl Setup {
         let due = self.rate.map_or(f64::INFINITY, |rate| rate as f64 * load::TICK.as_secs_f64());
         self.reads.powf(due.min(self.in_flight as f64).max(1.0))
     }
-    /// The share of writes in the other pipelines, which carry all of them.
+    /// The share of writes among the commands of the pipelines that are not read-only.
     fn write_share(&self) -> f64 {
         let others = 1.0 - self.read_only_share();
         if 0.0 < others { (1.0 - self.reads) / others } else { 1.0 }
@@ -226,6 +232,7 @@ impl Setup {
     fn command_bytes(&self) -> f64 {
         COMMAND_BYTES + self.write_share() * self.value_bytes as f64
     }
+    /// The longest one-way delay of a WAN link.
     fn farthest(&self) -> Duration {
         self.wan.map_or(Duration::ZERO, |link| link.latency + link.jitter)
     }
@@ -242,6 +249,7 @@ impl Utilization {
     /// The share from which a resource limits the throughput. A closed loop moves in large batches, so it leaves gaps even then.
     const SATURATED: f64 = 0.7;
 
+    /// The name of the busiest resource, if it is saturated.
     fn saturated(&self) -> Option<&'static str> {
         let Utilization { cpu, thread, disk, network, generator } = *self;
         let all = [

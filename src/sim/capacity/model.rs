@@ -2,7 +2,8 @@
 //! hosts. A turn handles all waiting inputs, and its outputs leave when it ends.
 //!
 //! A `Thread` here is the load generator's, or the one that runs a shard's replica. The module `threads`
-//! models a shard's other threads.
+//! models a shard's other threads, its *helpers*. A *role* is a stage of the node's pipeline. A *member* is a
+//! whole node, and a `Node` is one of its shards.
 
 #[cfg(test)]
 mod adaptation;
@@ -65,12 +66,16 @@ struct Channel {
     busy_ns: u64,
 }
 
+/// One host.
 #[derive(Default)]
 struct Machine {
     cores: usize,
+    /// The number of threads that occupy a core.
     running: usize,
+    /// The threads that wait for a core.
     waiting: VecDeque<usize>,
     disk: Channel,
+    /// The network card.
     card: Channel,
 }
 
@@ -78,12 +83,14 @@ pub(super) struct Model<'a> {
     setup: &'a Setup,
     calibration: &'a Calibration,
     now: Instant,
+    /// When the load begins, after the first elections.
     begins: Instant,
     prng: Prng,
     /// By time and order of scheduling, each with its thread.
     event_queue: SortedMap<(Instant, u64), (usize, Event)>,
     scheduled: u64,
-    /// Shard by shard. `threads` has the same order, and then the generator.
+    /// The shards of all members: shard 0 of each member, then shard 1, and so on. `threads` has the same
+    /// order, and then the generator.
     nodes: Vec<Node<'a>>,
     generator: Generator<'a>,
     threads: Vec<Thread>,
@@ -96,9 +103,9 @@ pub(super) struct Model<'a> {
     partitions: usize,
     /// The thread that each connection talks to.
     entries: Vec<usize>,
-    /// The links between members that differ from the setup.
+    /// Overrides the setup's link for single pairs of members.
     shapes: SortedMap<(usize, usize), Link>,
-    /// By the sending and the receiving member.
+    /// The occupancy of each link, by the sending and the receiving member.
     links: SortedMap<(usize, usize), Channel>,
     /// When the last frame between two threads arrives. TCP keeps their order.
     arrivals: SortedMap<(usize, usize), Instant>,
@@ -181,7 +188,8 @@ impl<'a> Model<'a> {
         model
     }
 
-    /// The node that runs a thread. Each shard's leader is on the next node of its region. The generator comes after all nodes.
+    /// The member that runs a thread. Each further shard is rotated by one member within the region, which
+    /// spreads the leaders. The generator counts as the member after the last.
     fn member(&self, thread: usize) -> usize {
         let (size, index, shard) =
             (self.setup.nodes / self.setup.regions, thread % self.setup.nodes, thread / self.setup.nodes);
@@ -192,6 +200,7 @@ impl<'a> Model<'a> {
         }
     }
 
+    /// Waits for the elections, warms up, resets the counters, and measures.
     pub fn run(mut self) -> Prediction {
         let trips = self.setup.farthest() + self.setup.disk_latency.unwrap_or_default();
         let (windows, least) = match self.setup.rate {
@@ -264,6 +273,7 @@ impl<'a> Model<'a> {
         self.dispatch(host);
     }
 
+    /// Starts a turn of each waiting thread of a host, while a core is free.
     fn dispatch(&mut self, host: usize) {
         while self.machines[host].running < self.machines[host].cores {
             let Some(thread) = self.machines[host].waiting.pop_front() else { return };
@@ -283,6 +293,7 @@ impl<'a> Model<'a> {
         }
     }
 
+    /// Runs a shard's turn. Returns its outputs, and its CPU time in microseconds.
     fn serve(&mut self, thread: usize, inputs: Vec<Input>) -> (Turn, f64) {
         let mut received = RoleWork::default();
         inputs.iter().for_each(|input| input.count(self.setup, &mut received));
@@ -305,6 +316,7 @@ impl<'a> Model<'a> {
         (turn, us + proxy)
     }
 
+    /// Runs the load generator's turn. Returns its outputs, and its CPU time in microseconds.
     fn generate(&mut self, inputs: Vec<Input>) -> (Turn, f64) {
         let replies = inputs
             .into_iter()
@@ -353,6 +365,7 @@ impl<'a> Model<'a> {
         }
     }
 
+    /// Whether the WAN link lies between two members.
     fn is_far(&self, one: usize, other: usize) -> bool {
         let size = self.setup.nodes / self.setup.regions;
         self.setup.wan.is_some() && (self.setup.regions == 1 || one / size != other / size)
@@ -420,7 +433,8 @@ impl<'a> Model<'a> {
         let (counted, commands) = (latencies.len() as f64 / seconds, latencies.len().max(1) as f64);
         let per_second = match self.setup.rate {
             Some(rate) if KEPT_UP * rate as f64 <= counted => rate as f64,
-            // Little's law does not depend on where the run cuts through a large batch.
+            // In a closed loop, derive the throughput from the mean latency (Little's law). A count would
+            // depend on whether the run ends just before or after a large batch.
             None if 0.0 < counted && self.generator.failed == 0 => {
                 self.setup.window() as f64 / latencies.mean() * 1e9
             }

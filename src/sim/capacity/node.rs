@@ -1,5 +1,5 @@
-//! [`Node`] models one shard of a node for the capacity planner. The shard's partitions share its turns, its
-//! frames and its log.
+//! [`Node`] models one shard of a node for the capacity planner. The shard's partitions share its turns
+//! (passes of the event loop), its network frames and its log.
 
 use super::Setup;
 use super::load::Pipeline;
@@ -24,7 +24,9 @@ pub(super) struct Node<'a> {
     /// The number of partitions on all shards of the node.
     partition_count: usize,
     pub partitions: Vec<Partition<'a>>,
+    /// The records that wait because the log has `LOG_WINDOW` writes in flight.
     unwritten: Write,
+    /// The number of log writes in flight.
     writing: usize,
 }
 
@@ -43,7 +45,8 @@ impl Input {
                 take.request += commands;
                 // A value travels once between client and node, in the request or in the reply.
                 take.kilobyte += commands * (super::COMMAND_BYTES + setup.value_bytes as f64) / 1000.0;
-                // Most connections end on another shard than their group, and that shard wakes this one.
+                // Most connections are served by another shard than the one that hosts their group, and that
+                // shard wakes this one.
                 take.turn += (shards - 1.0) / shards;
             }
         }

@@ -17,9 +17,11 @@ use quorate_runtime::config::cores::Role;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The defaults of the settings with these names.
+/// This and the next four constants repeat the defaults of a real node's settings.
 pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
+/// The size of the cache of recent log entries.
 pub(super) const TAIL_BYTES: usize = 32 << 20;
+/// The group size from which PBFT's primary collects the votes.
 pub(super) const COLLECT_FROM: usize = 7;
 pub(super) const WINDOW_APPENDS: usize = 256;
 pub(super) const WINDOW_BYTES: usize = 16 << 20;
@@ -28,7 +30,7 @@ pub(super) const WINDOW_BYTES: usize = 16 << 20;
 const FRAME_BYTES: usize = 128 << 10;
 /// The header of a log record.
 const RECORD_BYTES: usize = 64;
-/// Longer than a run, so that overload shows as latency.
+/// The timeout of requests. It is longer than a run, so that overload shows as latency.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The work and the outputs of a turn. Each frame has the index of its receiver, its messages by partition,
@@ -46,6 +48,7 @@ pub(super) type Frame = (Vec<(usize, Message)>, usize);
 /// One write of a shard's log.
 #[derive(Default)]
 pub(super) struct Write {
+    /// The records in the write: the index of each one's partition, and its ticket (running number).
     pub tickets: Vec<(usize, Ticket)>,
     pub bytes: usize,
 }
@@ -57,11 +60,15 @@ pub(super) struct Partition<'a> {
     pub host: Host,
     pub tuning: Tuning,
     batcher: Batcher,
+    /// The pipelines with writes that are not in a batch yet.
     waiting: VecDeque<Pipeline>,
+    /// The pipelines in the open batch.
     gathered: Vec<Pipeline>,
+    /// The read-only pipelines that the next read will serve.
     gathered_reads: Vec<Pipeline>,
-    /// The batches in flight, by their numbers.
+    /// The write batches in flight, by sequence number, each with the time of its submission.
     writes: SortedMap<u64, (Instant, Vec<Pipeline>)>,
+    /// The reads in flight by their ids, and the last id.
     reads: (SortedMap<u64, Vec<Pipeline>>, u64),
     /// The cores never look into a batch, so one body serves for each length.
     bodies: SortedMap<usize, Body>,
@@ -156,6 +163,8 @@ impl<'a> Partition<'a> {
         }
     }
 
+    /// Submits the gathered reads, moves waiting pipelines into batches, and submits the batches that are
+    /// full or due.
     fn submit(&mut self, now: Instant) {
         if !self.gathered_reads.is_empty() && self.host.shard.has_space(GROUP_ONE) {
             self.reads.1 += 1;
@@ -195,6 +204,7 @@ impl<'a> Partition<'a> {
         self.host.shard.submit(now, GROUP_ONE, batch);
     }
 
+    /// Completes a write batch, and returns its pipelines.
     fn answered(&mut self, now: Instant, sequence: u64) -> Option<Vec<Pipeline>> {
         let (left, pipelines) = self.writes.remove(&sequence)?;
         let commands = pipelines.iter().map(|it| it.commands as u32).sum();
@@ -241,6 +251,7 @@ impl<'a> Partition<'a> {
         has_inputs
     }
 
+    /// Adds the work of executing, verifying and decrypting that these effects stand for.
     fn count(&self, effects: &Effects, work: &mut RoleWork) {
         let capabilities = self.setup.protocol.capabilities();
         let is_proposal = |(_, record): &&(Ticket, Record)| {

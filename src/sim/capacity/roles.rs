@@ -1,4 +1,5 @@
-//! Divides a shard's work among its roles ([`RoleWork`]), and the roles among the threads of a node's real layout ([`Layout`]).
+//! Divides a shard's work among its *roles*, the stages of its pipeline ([`RoleWork`]), and the roles among
+//! the threads of a node's real layout ([`Layout`]).
 
 use super::Work;
 use quorate_node::startup::placement::Placement;
@@ -23,7 +24,7 @@ pub(super) struct Layout {
     pub threads: Vec<Vec<Role>>,
     /// The thread that runs the protocol cores.
     pub replica: usize,
-    /// By role.
+    /// For each role, the threads that run it.
     owners: [Vec<usize>; ROLES],
     factors: [f64; ROLES],
 }
@@ -67,7 +68,8 @@ impl RoleWork {
 impl RoleFactors {
     pub(super) const RANGE: RangeInclusive<f64> = 0.25..=4.0;
 
-    /// Reads the field `roles` of the JSON that `plan calibrate` writes. Earlier releases wrote none.
+    /// Reads the field `roles` of the JSON that `plan calibrate` writes. Without that field, every factor is
+    /// 1.
     pub fn parse(calibration: &str) -> Result<RoleFactors, String> {
         #[derive(Deserialize)]
         struct File {

@@ -1,5 +1,5 @@
-//! Checks that memory is bounded: "put a limit on everything" (TigerBeetle, TIGER_STYLE; hazards L2).
-//! Whatever a peer, a client or a slow disk does, no queue of a node grows beyond what its options allow.
+//! Checks that memory is bounded: "put a limit on everything" (TigerBeetle, TIGER_STYLE; hazard L2). Whatever
+//! a peer, a client or a slow disk does, no queue of a node grows beyond what its options allow.
 
 use crate::host::Common;
 #[cfg(test)]

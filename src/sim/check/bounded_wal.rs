@@ -22,7 +22,7 @@ pub fn slots_max(common: &Common, snapshot_every: u64) -> usize {
     slots as usize
 }
 
-/// How long a replica keeps what a peer has fetched, in case that peer asks again.
+/// How long a replica keeps log entries that a peer has fetched, in case that peer asks again.
 pub(crate) fn held_for(common: &Common) -> Duration {
     match common.protocol {
         ProtocolName::Paxos | ProtocolName::MultiPaxos => 4 * common.raft.election_max,

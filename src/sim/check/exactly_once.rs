@@ -1,6 +1,8 @@
 //! Checks that writes take effect exactly once, and that their results are true. A batch takes effect at most
 //! once (Raft thesis 6.3: "the servers ... filter out duplicates"). An acknowledged batch took effect at the
 //! slot that its client was given. A batch that was refused as certainly not appended never takes effect.
+//!
+//! A batch is identified by its *origin* (node, front end and incarnation) and its sequence number.
 
 use crate::violation::hold;
 use quorate_core::base::{Digest, Origin, Slot, SortedMap, SortedSet};

@@ -6,7 +6,8 @@ use quorate_core::base::{GroupId, Instant, NodeId};
 use std::time::Duration;
 
 const PROPERTY: &str = "idle-group-is-silent";
-/// A group is silent within this time after its last request. Raft's preferred member may wait 194 s before it asks to lead.
+/// A group is silent within this time after its last request. The member that should lead a Raft group may
+/// wait 194 s before it asks for the leadership.
 const QUIESCE_WITHIN: Duration = Duration::from_secs(300);
 
 /// Whether a core has stopped its timers.

@@ -11,6 +11,7 @@ const PROPERTY: &str = "linearizability";
 /// Tracks the highest slot that any client has seen, which stands for real time.
 #[derive(Default)]
 pub struct Linearizability {
+    /// The highest slot in any answer so far.
     shown: Slot,
     /// How many reads were answered.
     pub reads: u64,

@@ -13,6 +13,7 @@ const PROPERTY: &str = "log-matching";
 /// Every entry that was ever in any log.
 #[derive(Default)]
 pub struct LogMatching {
+    /// By slot and term: the hash of the entry, and the term of its predecessor if known.
     entries: SortedMap<(Slot, Term), (u64, Option<Term>)>,
 }
 

@@ -1,5 +1,8 @@
-//! Checks durability across membership changes (Raft thesis 4.3), and the rules for witnesses. The quorums
-//! here come from the committed history, not from a protocol core.
+//! Checks durability across membership changes (Raft thesis 4.3), and the rules for witnesses. A *witness* is
+//! a voter without a state machine. It keeps entries only for a while, and then replaces them with a *marker*
+//! record.
+//!
+//! The quorums here come from the committed history, not from a protocol core.
 
 use super::durability;
 use crate::host::replica::Replica;

@@ -155,8 +155,9 @@ impl Checks {
         let history = self.state_machine_safety.reference();
         if let Some((_, now)) = history.members.now() {
             for (_, record) in &effects.records {
-                // The history learns of a commit only when a core passes it to its store, which can be later
-                // than the marker.
+                // Check a witness's marker, the record with which it discards entries. Skip a slot that the
+                // history does not have yet: it learns of a commit only when a core passes the entry to its
+                // store, which can be later.
                 if let Record::Marker { slot, term, .. } = record
                     && *slot <= history.applied
                 {
@@ -192,6 +193,8 @@ impl Checks {
         }
     }
 
+    /// Adds the newly committed entries in `effects` to the history and checks each. The newest one must also
+    /// be durable on a quorum.
     fn commits(&mut self, hosts: &[impl AsRef<Replica>], engine: &Engine, effects: &Effects) {
         let mut newest = None;
         for decided in &effects.decided {

@@ -15,7 +15,8 @@ struct Seen {
     term: Term,
     leads: bool,
     compacted: Slot,
-    /// The followers of a leader, with their generations: a new holder of a position starts with an empty log.
+    /// A leader's match index for each follower, by position and generation. The *generation* counts the
+    /// members that have had a position, and each starts with an empty log.
     matched: Vec<((NodeId, u32), Slot)>,
 }
 
@@ -35,8 +36,8 @@ impl Monotonic {
             hold!(PROPERTY, seen.term <= term, "node {id} goes from term {} to {term}", seen.term);
             hold!(PROPERTY, seen.compacted <= compacted, "node {id}: the log's floor falls to {compacted}");
         }
-        let goes_on = is_same_incarnation && seen.leads && core.is_leader() && seen.term == term;
-        if !goes_on {
+        let still_leads = is_same_incarnation && seen.leads && core.is_leader() && seen.term == term;
+        if !still_leads {
             seen.matched.clear();
         }
         let membership = core.pending_membership().or(core.membership());

@@ -15,14 +15,14 @@ pub struct OneVote {
     /// The votes that were sent, in any incarnation, by term and voter.
     granted: SortedMap<(Term, NodeId), NodeId>,
     /// By node: its incarnation, term and vote, as last observed.
-    held: SortedMap<NodeId, (u64, Term, Option<NodeId>)>,
+    last_seen: SortedMap<NodeId, (u64, Term, Option<NodeId>)>,
 }
 
 impl OneVote {
     /// Checks a node's current vote. Within an incarnation, a vote changes only with the term.
     pub fn holds(&mut self, host: &Replica, core: &Raft) {
         let now = (host.incarnation, core.term(), core.vote());
-        let before = self.held.insert(host.id(), now).unwrap_or(now);
+        let before = self.last_seen.insert(host.id(), now).unwrap_or(now);
         let is_same_term = (before.0, before.1) == (now.0, now.1);
         hold!(
             PROPERTY,

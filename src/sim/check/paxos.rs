@@ -1,13 +1,16 @@
-//! The invariants of Paxos (Lamport, "Paxos Made Simple", 2001, section 2), for both cores. They are computed from the messages and from
-//! what has become durable, so they do not rely on a core's own counting.
+//! The invariants of Paxos (Lamport, "Paxos Made Simple", 2001, section 2), for the Paxos and Multi-Paxos
+//! cores. They are computed from the messages and from what has become durable, so they do not rely on a
+//! core's own counting.
 //!
 //! - `paxos-durable-before-announced`: A promise or an acceptance is on the disk before its message leaves.
 //! - `paxos-promise-is-kept`: An acceptor accepts no proposal below its promise.
-//! - `paxos-acceptor-remembers`: An acceptor keeps its promise and its value for every undecided slot, also across restarts.
+//! - `paxos-acceptor-remembers`: An acceptor keeps its promise and its value for every undecided slot, also
+//!   across restarts.
 //! - `paxos-one-value-per-ballot`: A ballot proposes one value in each slot.
-//! - `paxos-one-value-chosen`: Once a value is chosen, every higher ballot proposes it, and replicas commit no other.
-//! - `paxos-committed-is-chosen`: A majority of a slot's voters has durably accepted its value in one ballot. New voters count from alpha
-//!   slots after their entry.
+//! - `paxos-one-value-chosen`: Once a value is chosen, every higher ballot proposes it, and replicas commit
+//!   no other.
+//! - `paxos-committed-is-chosen`: A majority of a slot's voters has durably accepted its value in one ballot.
+//!   A change of voters takes effect a fixed number of slots (alpha) after its entry.
 
 use crate::coverage::{Coverage, Reached};
 use crate::host::acceptor_history::AcceptorHistory;
@@ -34,7 +37,8 @@ const ONE_CHOICE: &str = "paxos-one-value-chosen";
 /// A majority of a slot's voters has durably accepted the committed value in one ballot.
 const CHOSEN: &str = "paxos-committed-is-chosen";
 
-/// Identifies a value. A learner raises the timestamp, so that is left out.
+/// A hash that identifies a value. It leaves out the timestamp, which a replica may raise when it learns the
+/// value.
 fn value_of(entry: &Entry) -> u64 {
     digest(&Entry { stamp: Stamp::ZERO, ..entry.clone() })
 }
@@ -42,6 +46,7 @@ fn value_of(entry: &Entry) -> u64 {
 /// The checkers of one Paxos group.
 #[derive(Default)]
 pub(super) struct PaxosChecks {
+    /// The hash of the value that each ballot has proposed in each slot.
     proposals: SortedMap<(Slot, Ballot), u64>,
     /// For each committed slot, the lowest ballot that is known to have chosen its value, and that value.
     chosen: SortedMap<Slot, (Ballot, u64)>,
@@ -91,6 +96,7 @@ impl PaxosChecks {
         self.check_choice(slot);
     }
 
+    /// Checks that every ballot from the one that chose `slot` on proposes the chosen value.
     fn check_choice(&self, slot: Slot) {
         let Some(&(since, value)) = self.chosen.get(&slot) else { return };
         for ((_, ballot), proposed) in self.proposals.range((slot, since)..=(slot, Ballot::CHOSEN)) {

@@ -32,15 +32,18 @@ const BOUNDED: &str = "pbft-bounded-memory";
 /// The checkers of PBFT's messages. They observe only correct replicas.
 #[derive(Default)]
 pub struct PbftChecks {
+    /// The value that each replica has voted to accept, by view and slot.
     accepted: SortedMap<(NodeId, View, Slot), Digest>,
+    /// The value that the primary has proposed.
     assigned: SortedMap<(View, Slot), Digest>,
+    /// The value for which a replica has sent a commit vote.
     prepared: SortedMap<(View, Slot), Digest>,
     /// The state digest at each checkpoint, and the replicas that have voted for it.
     states: SortedMap<Slot, (Digest, NodeSet)>,
-    /// Each view that has begun, with its starting checkpoint if `f + 1` of its view-change messages had that
-    /// or a later one as stable, and zero otherwise. A replica that enters such a view knows that a quorum
-    /// has reached the checkpoint, and treats it as stable.
-    begun: SortedMap<View, Slot>,
+    /// For each view that has begun, the checkpoint that a replica may treat as stable on entering it. This
+    /// is the view's starting checkpoint if `f + 1` of its view-change messages had that or a later one as
+    /// stable, which proves that a quorum has reached it. Otherwise it is zero.
+    view_checkpoints: SortedMap<View, Slot>,
     /// Each replica's newest stable checkpoint that was checked.
     stable: SortedMap<NodeId, Slot>,
     byzantine: NodeSet,
@@ -67,7 +70,7 @@ impl PbftChecks {
             }
         }
         self.check_proofs(host.id(), core.proofs().map(|(node, kind, _)| (node, kind)), coverage);
-        self.begins(core);
+        self.note_new_view(core);
         self.is_stable(host, core);
         is_bounded(host.id(), core.held(), core.options().window as usize, core.quorum().n());
         if core.is_active() {
@@ -103,6 +106,7 @@ impl PbftChecks {
         self.proven_faulty.insert(node)
     }
 
+    /// Checks a message that a correct replica sends.
     fn said(&mut self, hosts: &[impl AsRef<Replica>], host: &Replica, message: &Message) {
         let id = host.id();
         match message {
@@ -137,8 +141,8 @@ impl PbftChecks {
         }
     }
 
-    /// Checks that the proposals that a primary signs afterwards are those that it has assigned. Other
-    /// replicas only forward or request signed proposals.
+    /// A primary signs its proposals in a later message. Checks that they are the values that it has
+    /// assigned. Other replicas only forward or request signed proposals.
     fn signed(&mut self, host: &Replica, proposals: &Body) {
         let proposals = SignedProposals::decode(proposals.bytes()).expect("a correct replica's");
         let (_, members, _) = self.epochs[&proposals.view.epoch()];
@@ -150,6 +154,7 @@ impl PbftChecks {
         }
     }
 
+    /// Checks a replica's prepare or commit votes.
     fn votes(
         &mut self,
         hosts: &[impl AsRef<Replica>],
@@ -169,6 +174,7 @@ impl PbftChecks {
         }
     }
 
+    /// Checks that a replica's checkpoint has the same digest as those of the others, and records its vote.
     fn has_state(&mut self, id: NodeId, vote: Vote) {
         let (first, who) = self.states.entry(vote.slot).or_insert((vote.digest, NodeSet::default()));
         let is_same = *first == vote.digest;
@@ -176,6 +182,7 @@ impl PbftChecks {
         who.insert(id);
     }
 
+    /// Checks that a replica has durably accepted this value, and no other in the same view and slot.
     fn accepts(&mut self, host: &Replica, view: View, vote: Vote) {
         durable(host, view, vote, false);
         let first = *self.accepted.entry((host.id(), view, vote.slot)).or_insert(vote.digest);
@@ -202,13 +209,15 @@ impl PbftChecks {
     }
 
     /// Records the starting checkpoint of the replica's view, if the view is new.
-    fn begins(&mut self, core: &Pbft) {
-        if let Some(new_view) = core.new_view().filter(|_| !self.begun.contains_key(&core.view())) {
+    fn note_new_view(&mut self, core: &Pbft) {
+        if let Some(new_view) = core.new_view().filter(|_| !self.view_checkpoints.contains_key(&core.view()))
+        {
             let changes: Vec<&Change> = new_view.changes.iter().collect();
             let choice = choose(&changes, core.quorum(), core.options().window);
             let slot = choice.map(|choice| choice.checkpoint.slot).unwrap_or_default();
             let beyond = changes.iter().filter(|change| slot <= change.stable).count();
-            self.begun.insert(core.view(), if core.quorum().weak() <= beyond { slot } else { Slot::ZERO });
+            self.view_checkpoints
+                .insert(core.view(), if core.quorum().weak() <= beyond { slot } else { Slot::ZERO });
         }
     }
 
@@ -225,9 +234,9 @@ impl PbftChecks {
         hold!(CHECKPOINTS, is_same, "node {id} calls another state stable at {}", stable.slot);
         who.insert(id);
         let said = self.states.range(stable.slot..).map(|(_, (_, who))| who.len()).max().unwrap_or(0);
-        let is_begun = self.begun.values().any(|slot| stable.slot <= *slot);
+        let is_covered_by_view = self.view_checkpoints.values().any(|slot| stable.slot <= *slot);
         let quorum = self.quorum_at(stable.slot);
-        let enough = is_begun || quorum.exact() <= said + self.byzantine.len();
+        let enough = is_covered_by_view || quorum.exact() <= said + self.byzantine.len();
         hold!(CERTIFICATES, enough, "slot {} is stable at node {id}, and {said} have said so", stable.slot);
     }
 
@@ -289,6 +298,7 @@ fn once<K: Ord + std::fmt::Debug + Copy>(
     }
 }
 
+/// Checks that the disk of `host` records the value as accepted, or with `prepared` as prepared.
 fn durable(host: &Replica, view: View, vote: Vote, prepared: bool) {
     if !host.disk.said(view, vote, prepared) {
         let (id, slot, what) = (host.id(), vote.slot, if prepared { "prepared" } else { "accepted" });
@@ -309,8 +319,9 @@ fn is_bounded(id: NodeId, (places, pending): (usize, usize), window: usize, node
     hold!(BOUNDED, pending <= pending_max, "node {id} waits for {pending} batches");
 }
 
-/// Checks the bytes of values in memory. The values with which a view begins are not counted, because its
-/// primary needs all of them, however large they are.
+/// Checks the bytes of values in memory: `past` of executed values, and `open` of those under agreement.
+/// `longest` is the size of the largest value. The values with which a view begins are not counted, because
+/// its primary needs all of them, however large they are.
 fn check_bytes_bounded(id: NodeId, (past, open, longest): (usize, usize, usize), options: &Options) {
     let past_max = options.cache_bytes_max;
     hold!(BOUNDED, past <= past_max, "node {id} holds {past} bytes of executed values, more than {past_max}");

@@ -1,7 +1,7 @@
 //! Progress: "if a majority of the servers are operational and can communicate with each other" the cluster
 //! is available (Raft thesis 2.1, 3.4), and all replicas become equal. Nodes without a majority may wait,
-//! because liveness (the L1 of Lamport's "safety and liveness") is required only where the model grants it.
-//! Even without a majority, every request must end with an answer or an error.
+//! because liveness (the L1 of Lamport's "safety and liveness") is required only where the fault model allows
+//! progress. Even without a majority, every request must end with an answer or an error.
 
 use crate::host::replica::Replica;
 use crate::machine::Machine;

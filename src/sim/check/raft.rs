@@ -15,7 +15,8 @@ use quorate_replica::replica::Effects;
 #[derive(Default)]
 pub struct RaftChecks {
     election_safety: election_safety::ElectionSafety,
-    /// By generation: a member that takes over a position is not bound by the votes of its predecessor.
+    /// By generation, which counts the members that have had a node position. A member that takes over a
+    /// position is not bound by the votes of its predecessor.
     one_vote: SortedMap<u32, one_vote::OneVote>,
     leader_append_only: leader_append_only::LeaderAppendOnly,
     log_matching: log_matching::LogMatching,

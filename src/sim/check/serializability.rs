@@ -17,7 +17,8 @@ pub(crate) struct Observed {
     pub versions: Vec<(usize, u64)>,
 }
 
-/// Searches for a serial order, by repeatedly removing a transaction that no other must precede.
+/// Searches for a serial order, by repeatedly removing a transaction that no other must precede. On each key,
+/// the write that makes a version precedes the reads of that version, and those precede later versions.
 pub(crate) fn check(history: &[Observed]) {
     let mut positions = SortedMap::<(usize, u64, bool), usize>::new();
     for (one, (key, version)) in history.iter().flat_map(|one| one.versions.iter().map(move |it| (one, it))) {

@@ -21,10 +21,16 @@ pub struct StateMachineSafety {
 
 impl StateMachineSafety {
     /// Checks a node's report that `entry` is committed. Returns `Some` if the entry is new to the history.
+    /// The inner value says whether its batch took effect, and is `None` for an entry without a batch.
     pub fn committed(&mut self, entry: &Entry) -> Option<Option<Verdict>> {
-        let place = entry.slot.prev().0 as usize;
-        hold!(PROPERTY, place <= self.history.len(), "slot {} commits before its predecessor", entry.slot);
-        if let Some((known, _)) = self.history.get(place) {
+        let history_index = entry.slot.prev().0 as usize;
+        hold!(
+            PROPERTY,
+            history_index <= self.history.len(),
+            "slot {} commits before its predecessor",
+            entry.slot
+        );
+        if let Some((known, _)) = self.history.get(history_index) {
             hold!(PROPERTY, *known == digest(entry), "two histories at slot {}", entry.slot);
             return None;
         }
@@ -35,8 +41,8 @@ impl StateMachineSafety {
 
     /// Checks that a node that has applied up to `slot` has the history's hash chain.
     pub fn applied(&self, host: &Replica, slot: Slot) {
-        let Some(place) = slot.0.checked_sub(1) else { return };
-        let (_, chain) = self.history[place as usize];
+        let Some(history_index) = slot.0.checked_sub(1) else { return };
+        let (_, chain) = self.history[history_index as usize];
         hold!(PROPERTY, host.machine.chain == chain, "node {} has another history at slot {slot}", host.id());
     }
 

@@ -1,7 +1,9 @@
-//! One simulated run of the detection evaluation. Each node has the production [`Sensor`], and one
-//! [`Analyst`] per detector, so all detectors see the same events.
+//! One simulated run of the detection evaluation. Each node has the production [`Sensor`], which measures its
+//! peers once per *period*, and one [`Analyst`] per detector, which turns the measurements into suspicions.
+//! So all detectors see the same events.
 //!
-//! Probes, opinions and model updates travel as encoded messages. Consensus messages are only counted.
+//! Probes, the analysts' opinions and model updates travel as encoded messages. Consensus messages are only
+//! counted.
 
 use super::conditions::Conditions;
 use super::faults::{Fault, Injection, Target};
@@ -15,7 +17,7 @@ const MESSAGES: u32 = 20;
 /// The bytes that a node logs in a period without a burst.
 const LOGGED_BYTES: f32 = 50_000.0;
 
-/// A suspicion that some node has raised while no node held it.
+/// A new suspicion: one that a node has raised while no node had it.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Alarm {
     pub subject: Subject,
@@ -23,6 +25,8 @@ pub(super) struct Alarm {
     pub at_us: u64,
 }
 
+/// `Period` advances the conditions of the whole cluster, and `Tick` the sensor and analysts of one node.
+/// `Flushed` completes a log write. The others are messages.
 enum Event {
     Period,
     Tick,
@@ -36,13 +40,14 @@ struct Node {
     analysts: [Analyst; DETECTORS],
     /// What each analyst suspected at its last step.
     suspected: [Vec<(Subject, Cause)>; DETECTORS],
+    /// The number of log writes that have begun. `durable` counts those that have completed.
     handed: u64,
     durable: u64,
 }
 
 pub(super) struct Cluster {
     now: u64,
-    /// Events and their nodes, by time and serial number.
+    /// Events and their nodes. The key's high half is the time, and its low half a serial number.
     events: SortedMap<u128, (usize, Event)>,
     serial: u64,
     nodes: Vec<Node>,
@@ -55,10 +60,12 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// `shape` goes through 3 and 5 nodes with a leader, 4 and 7 Byzantine-tolerant nodes, and the three kinds of site.
+    /// Creates a random cluster. Consecutive values of `shape` cycle through the sizes (3 or 5 nodes with a
+    /// leader, 4 or 7 Byzantine-tolerant nodes) and the sites (one machine, a LAN, or several regions).
     pub fn draw(seed: u64, shape: u64, fault: Option<Fault>) -> Cluster {
         let mut random = Random(seed);
-        // Under a leader only one node would notice silence, and only on its own links.
+        // With a leader, only the leader would notice a silent node, and only on its own links. So these
+        // faults need a cluster in which all nodes talk to each other.
         let needs_all_to_all = matches!(fault, Some(Fault::SilentNode | Fault::SelectiveSilence));
         let size = if needs_all_to_all { shape % 2 * 2 + 1 } else { shape % 4 };
         let (count, faulty, is_all_to_all) =
@@ -125,6 +132,7 @@ impl Cluster {
         self.alarms
     }
 
+    /// Schedules an event.
     fn plan(&mut self, at: u64, node: usize, event: Event) {
         self.serial += 1;
         self.events.insert(u128::from(at) << 64 | u128::from(self.serial), (node, event));
@@ -207,6 +215,7 @@ impl Cluster {
         }
     }
 
+    /// Records an alarm for each new suspicion of one analyst.
     fn note_alarms(&mut self, node: usize, detector: usize) {
         // Ignore the suspicions of the faulty node itself.
         let is_faulty = |one: Injection| {

@@ -1,4 +1,4 @@
-//! [`Conditions`]: the hardware, network and load of a simulated cluster, with their everyday noise and an injected fault.
+//! [`Conditions`]: the hardware, network and load of a simulated cluster, with their everyday noise and an injected fault. They change once per *period*, the sampling interval of fault detection.
 //!
 //! Times named `_ms` are durations. Those named `_until` are the simulator's microseconds.
 
@@ -21,6 +21,7 @@ struct Host {
     turn_ms: f32,
     clock_offset_ms: f32,
     paused_until: u64,
+    /// The end of the current stall of its disk.
     stalled_until: u64,
 }
 
@@ -100,9 +101,11 @@ impl Conditions {
     pub fn active(&self, now: u64, fault: Fault) -> Option<Injection> {
         self.injection.filter(|injection| injection.fault == fault && injection.start_us <= now)
     }
+    /// The injection, if it is of this kind, has begun, and affects `node`.
     fn at(&self, now: u64, fault: Fault, node: usize) -> Option<Injection> {
         self.active(now, fault).filter(|injection| injection.node == node)
     }
+    /// The injection, if it is of this kind, has begun, and affects the link between these nodes.
     fn between(&self, now: u64, fault: Fault, from: usize, to: usize) -> Option<Injection> {
         self.active(now, fault).filter(|injection| injection.joins(from, to))
     }
@@ -175,6 +178,7 @@ impl Conditions {
     pub fn is_idle(&self, now: u64) -> bool {
         now < self.idle_until
     }
+    /// The current load as a multiple of the usual one.
     pub fn load(&self, now: u64) -> f32 {
         if now < self.burst.until { self.burst.intensity } else { 1.0 }
     }
@@ -185,6 +189,7 @@ impl Conditions {
         (!is_gone).then(|| now.max(self.hosts[node].paused_until))
     }
 
+    /// Whether the connection is open, as its ends see it.
     pub fn is_linked(&self, now: u64, from: usize, to: usize) -> bool {
         let closes_at = |injection: Injection| match injection.fault {
             Fault::Crash if [from, to].contains(&injection.node) => injection.start_us,
@@ -196,6 +201,8 @@ impl Conditions {
             && self.injection.is_none_or(|injection| now < closes_at(injection))
     }
 
+    /// Whether a message in this direction arrives. A one-way cut drops messages before the connection times
+    /// out.
     pub fn carries(&self, now: u64, from: usize, to: usize) -> bool {
         self.is_linked(now, from, to)
             && self.at(now, Fault::OneWayLink, from).is_none_or(|cut| cut.other != to)

@@ -114,10 +114,12 @@ impl Injection {
         low * (high / low).powf(self.strength)
     }
 
+    /// The seconds since the fault began.
     pub fn seconds(&self, now_us: u64) -> f32 {
         now_us.saturating_sub(self.start_us) as f32 / 1e6
     }
 
+    /// Whether the faulty link is the one between these two nodes.
     pub fn joins(&self, one: usize, other: usize) -> bool {
         [(one, other), (other, one)].contains(&(self.node, self.other))
     }

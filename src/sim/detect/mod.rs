@@ -20,7 +20,8 @@ use quorate_core::base::Arrange;
 use quorate_learn::detect::{DetectorKind, Subject};
 use serde::Serialize;
 
-/// The clean runs of each half: one for each combination of cluster size and site.
+/// The clean runs of each half: one for each combination of cluster size and site (one machine, a LAN, or
+/// several regions).
 const CLEAN_RUNS: u64 = 12;
 
 /// What to evaluate.
@@ -134,8 +135,8 @@ impl Plan {
     fn run_fault(&self, fault: Fault) -> [FaultResult; DETECTORS] {
         let mut outcomes: [Vec<Outcome>; DETECTORS] = Default::default();
         for run in 0..self.runs {
-            // The shape depends on the kind too, so that even one run of each kind covers all shapes of
-            // cluster.
+            // The cluster's size and site depend on the kind of fault too, so that even one run of each kind
+            // covers all of them.
             let cluster = Cluster::draw(self.seed_of(fault as u64, run), run + fault as u64, Some(fault));
             let injection = cluster.injection().expect("the run has a fault");
             for (outcomes, alarms) in outcomes.iter_mut().zip(cluster.run(injection.end_us())) {
@@ -176,6 +177,7 @@ pub fn winner(results: &[DetectorResult]) -> Option<&DetectorResult> {
 
 #[derive(PartialEq, Debug)]
 struct Outcome {
+    /// The time from the start of the fault to the first true alarm, if there was one.
     delay_us: Option<u64>,
     has_correct_cause: bool,
     false_alarms: u64,

@@ -5,13 +5,15 @@ use quorate_learn::detect::{Analyst, DetectorKind, Members, Now, Sample, Subject
 use serde::Serialize;
 use std::collections::BTreeMap;
 
+/// The header of an export of the kind `peers`. `OBSERVERS` is that of the kind `observers`.
 const PEERS: &str = "time_ms,observer,peer,linked,rtt_ms,silence_ms,flush_ms,clock_offset_ms,sent,received,violations,resets,logged_bytes";
 const OBSERVERS: &str = "time_ms,observer,lateness_ms,flush_ms";
 const NUMBER_MAX: f64 = 1e15;
 
-/// The windows of all observers, by time.
+/// The exported measurements. A *window* is what one node, the *observer*, has measured in one period.
 #[derive(Default)]
 pub struct Trace {
+    /// By time in milliseconds, and the observer's position.
     windows: BTreeMap<(u64, u8), Window>,
     /// The id of the node at each position.
     ids: Vec<u32>,
@@ -83,6 +85,7 @@ impl Trace {
         Some(())
     }
 
+    /// Numbers the node ids from 1, in the order of their appearance. `None` if there are too many.
     fn position(&mut self, id: u32) -> Option<u8> {
         if !self.ids.contains(&id) && self.ids.len() < quorate_core::limits::NODES_MAX {
             self.ids.push(id);
@@ -91,7 +94,8 @@ impl Trace {
     }
 
     /// Returns the suspicions of each detector. All nodes count as voters, and their opinions reach each
-    /// other at once.
+    /// other at once. `byzantine` is the f of a Byzantine-tolerant cluster, and `None` for a crash-tolerant
+    /// one.
     pub fn replay(&self, byzantine: Option<usize>) -> Vec<Suspicion> {
         let (nodes, mut found) = (((1 << self.ids.len()) - 1) << 1, Vec::new());
         let faulty = byzantine.unwrap_or(self.ids.len().saturating_sub(1) / 2);

@@ -32,7 +32,7 @@ impl Workload {
         let gradient: [f32; DIMENSION] = std::array::from_fn(|_| random.normal());
         let vectors: [[f32; DIMENSION]; WORKERS] = std::array::from_fn(|worker| {
             let (scale, noise) = if worker == usize::from(CULPRIT) { (scale, noise) } else { (1.0, 1.0) };
-            // Now and then an honest worker draws an odd batch.
+            // Now and then an honest worker draws an unusual batch of training data.
             let noise = noise * self.noises[worker] * if random.chance(0.005) { 5.0 } else { 1.0 };
             gradient.map(|value| scale * (value + noise * random.normal()))
         });

@@ -34,7 +34,9 @@ pub(super) struct Workstation {
 
 struct Command {
     process: Process,
+    /// Set when the command's main task has returned.
     has_ended: Rc<Cell<bool>>,
+    /// The time of the turn that is scheduled for it.
     wake_at: Option<u64>,
 }
 
@@ -45,6 +47,7 @@ struct ConnectionFault {
     is_request_lost: bool,
     /// How many writes of the response arrive.
     delivered: u64,
+    /// How long the connection stays open after a loss.
     silence: Duration,
 }
 
@@ -76,6 +79,7 @@ impl World {
         self.workstation.commands.contains_key(&id)
     }
 
+    /// Gives a command its turn, if that is still scheduled for now.
     pub(super) fn run_process(&mut self, id: u64) {
         let Workstation { commands, disk, .. } = &mut self.workstation;
         let Some(command) = commands.get_mut(&id).filter(|it| it.wake_at == Some(self.now)) else { return };
@@ -90,7 +94,7 @@ impl World {
         dials.into_iter().for_each(|dial| self.dial_admin(None, dial));
     }
 
-    /// Sends the nodes' admin requests, and schedules a turn for each process that another has woken.
+    /// Sends the nodes' admin requests, and schedules a turn for each node or command that has a task to run.
     pub(super) fn schedule_processes(&mut self) {
         for node in 0..self.nodes.len() {
             let dials =
@@ -115,6 +119,9 @@ impl World {
         due.into_iter().for_each(|(id, at)| self.plan(at, Event::Process { id }));
     }
 
+    /// Opens a connection to an admin endpoint, and has the request served with random faults. `from` is the
+    /// calling node, or `None` for the operator. Across a network split or to a dead host, the caller gets no
+    /// answer.
     fn dial_admin(&mut self, from: Option<usize>, Dial { address, request, connected }: Dial) {
         let listens = |node: &Node| {
             node.instance.as_ref().is_some_and(|instance| instance.directory.config().admin.listen == address)
@@ -160,6 +167,7 @@ impl World {
     }
 }
 
+/// Passes the server's response to the client, with the connection's delay and loss.
 async fn relay(written: &Receiver<Vec<u8>>, to_client: &Sender<Vec<u8>>, fate: &ConnectionFault) {
     let mut count = 0;
     while let Some(bytes) = written.recv().await {

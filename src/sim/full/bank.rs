@@ -21,11 +21,14 @@ const ATOMIC: &str = "transactions are atomic";
 const UNLOCKED: &str = "every lock is released";
 
 const ACCOUNTS: usize = 4;
+/// Every write adds this to an account's value, besides the change of its balance.
 const VERSION: i64 = 1 << 24;
 const SCRIPT: &str = "return{redis.call('INCRBY',KEYS[1],ARGV[1]),redis.call('INCRBY',KEYS[2],ARGV[2])}";
 
+/// A command that awaits its reply.
 pub(super) struct Call {
     class: GroupId,
+    /// The indexes of the accounts that it touches.
     accounts: Vec<usize>,
     is_write: bool,
     began: u64,
@@ -53,6 +56,7 @@ fn split(value: &str) -> Option<(u64, i64)> {
 }
 
 impl Bank {
+    /// Checks the result of a call, and adds it to the history.
     pub fn answer(&mut self, call: Call, result: Result<Vec<String>, Failure>, ended: u64) {
         let (accounts, history) =
             self.classes.get_mut(&call.class).expect("the call has opened the accounts");
@@ -89,7 +93,8 @@ impl Bank {
         history.push(Observed { began: call.began, ended, is_write: call.is_write, versions });
     }
 
-    /// The sum of the balances in a group, unless its class has one of the `missing` groups.
+    /// The sum of the balances that the group of `store` holds. A class with an account in one of the
+    /// `missing` groups is left out.
     pub fn balance(&self, router: &Router, store: &mut Store, missing: &[GroupId]) -> i64 {
         let (group, group_of) = (store.group(), |account: &Account| router.group_of(account.key.as_bytes()));
         let whole = self
@@ -102,7 +107,8 @@ impl Bank {
 }
 
 impl World {
-    /// Sends one random command to the accounts of a class.
+    /// Sends one random command to the accounts of a class: a transfer as a transaction (kinds 0 and 1) or a
+    /// script (2), a write to one account (3), an audit (4), or a read of one account.
     pub(super) fn use_bank(&mut self, class: &Class) {
         let node = self.any_trusted();
         let Some(routes) = self.routes(node) else { return };

@@ -58,12 +58,14 @@ pub struct Checks {
     byzantine: NodeSet,
     /// The leader of each term, by group and era (the period of one protocol).
     leaders: SortedMap<(GroupId, u32, u64), u64>,
+    /// Checks that the replicas agree on the slot at which each era ends.
     pub(super) era_stops: EraStops,
     /// The digest at each slot, and the node that reported it first.
     digests: SortedMap<(GroupId, u64), (u64, usize)>,
     /// The newest slot of each group that any node has applied.
     applied: SortedMap<GroupId, u64>,
-    looked: u64,
+    /// The number of events at the last check of the metrics.
+    metrics_checked_at: u64,
     /// Set once a disk has ignored a sync. The only remaining requirement is that no node panics.
     pub lenient: bool,
 }
@@ -78,11 +80,12 @@ impl Checks {
 
             digests: SortedMap::new(),
             applied: SortedMap::new(),
-            looked: 0,
+            metrics_checked_at: 0,
             lenient: false,
         }
     }
-    /// The slots that were applied, summed over all groups, without the gaps between eras.
+    /// The slots that were applied, summed over all groups. Slot numbers jump when a group switches its
+    /// protocol, and those gaps are left out.
     pub fn applied(&self) -> u64 {
         self.applied.values().map(|slot| slot % era::GAP).sum()
     }
@@ -119,8 +122,8 @@ impl Checks {
                 self.snapshot(group, id, &bytes, index);
             }
         }
-        if self.looked + CHECK_EVERY <= events {
-            self.looked = events;
+        if self.metrics_checked_at + CHECK_EVERY <= events {
+            self.metrics_checked_at = events;
             let (byzantine, lenient) = (self.byzantine, self.lenient);
             instance.report(&mut MetricsCheck { index, byzantine, lenient, coverage });
         }
@@ -138,6 +141,7 @@ impl Checks {
         }
     }
 
+    /// Checks the published leader, era and digest of one replica.
     fn replica(&mut self, group: &Group, node: usize) {
         let Group { id, status, store, handover, .. } = group;
         let era = handover.core_era();
@@ -181,6 +185,8 @@ impl Checks {
             node + 1
         );
     }
+    /// Computes the digest of a snapshot, and compares it with the others of its slot. A snapshot whose
+    /// format may refer to values in other files is not loaded, and its digest comes from its manifest.
     fn snapshot(&mut self, group: &Group, id: SnapshotId, bytes: &[u8], node: usize) {
         if uses_stubs(bytes) {
             let mut indexing = Indexing::begin();
@@ -206,7 +212,7 @@ impl Checks {
         live: &[usize],
         is_cut_off: impl Fn(usize, GroupId) -> bool,
     ) -> bool {
-        // `digest` has compared the digests of equal slots.
+        // Equal slots are enough, because `digest` has already compared their digests.
         let is_current = |group: &Group| {
             let (applied, slot) = (group.store.applied.get(), group.store.digest_slot.get());
             applied == slot && applied == self.applied.get(&group.id).copied().unwrap_or(0)
@@ -236,7 +242,8 @@ impl Checks {
     }
 }
 
-/// Whether a slot means the same on all replicas.
+/// Whether the group has one log order, so that a slot means the same on all replicas. An eventually
+/// consistent group has none.
 fn is_ordered(group: &Group) -> bool {
     !group.class.protocol.capabilities().is_eventual()
 }

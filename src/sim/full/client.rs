@@ -1,8 +1,9 @@
 //! The simulated Redis clients. They record a history for the linearizability checker, and the outcome of
 //! every append for the exactly-once check.
 //!
-//! Each key is replaced by a fresh one (its next *generation*) after a few operations. So each key's history
-//! stays short enough to be searched, although many outcomes are unknown.
+//! A *slot* here is an index into the list of keys in use. The key in a slot is replaced by a fresh one (its
+//! next *generation*) after a few operations. So each key's history stays short enough to be searched,
+//! although many outcomes are unknown. At the end, the *audit* reads every key.
 
 use super::driver::Connection;
 use super::mix::GroupMix;
@@ -22,7 +23,8 @@ const KEY_OPERATIONS_MAX: u64 = 40;
 const KEY_UNKNOWN_MAX: u64 = 6;
 /// `Asked::slot` of a command on a key that is used only once or twice, and is not audited.
 const NO_SLOT: usize = usize::MAX - 1;
-/// The keys under the prefix of each operator's class: a text and a counter, which are never deleted.
+/// The kinds of key under the prefix of each class that a simulated operator creates: a text and a counter,
+/// which are never deleted.
 const OPERATOR_KINDS: [Kind; 2] = [Kind::Text, Kind::Counter];
 
 /// The reply to a command.
@@ -72,6 +74,7 @@ struct Key {
     kind: Kind,
     generation: u64,
     operations: u64,
+    /// The number of its writes with an unknown outcome.
     unknown: u64,
 }
 
@@ -85,6 +88,7 @@ impl Key {
 #[derive(Clone, Debug)]
 struct Asked {
     key: String,
+    /// The key's slot, `NO_SLOT`, or `usize::MAX` for a read of the audit, which is repeated if it fails.
     slot: usize,
     verb: Verb,
     argument: Option<Literal>,
@@ -137,6 +141,7 @@ struct Classes {
     written: Vec<String>,
     /// The pairs of keys that the checker in `order` uses.
     pairs: Vec<[String; 2]>,
+    /// Whether clients ask for relaxed order before they use a pair, which must make that checker fail.
     is_relaxed: bool,
 }
 
@@ -151,6 +156,7 @@ pub struct Account {
     keys: Vec<Key>,
     classes: Classes,
     history: Builder,
+    /// The number of commands drawn so far, which makes each written value unique.
     value: u64,
     /// The bytes of padding that are added to some values.
     ballast: u64,
@@ -333,6 +339,7 @@ impl Account {
         client.asked.push_back(Asked { key, slot: usize::MAX, verb: Verb::Read, argument: None, start: now });
     }
 
+    /// Replaces the key in `slot` by its next generation.
     fn renew(&mut self, slot: usize) {
         let key = &mut self.keys[slot];
         (key.generation, key.operations, key.unknown) = (key.generation + 1, 0, 0);
@@ -380,6 +387,8 @@ impl Account {
         self.record(client, asked, outcome, result, now);
     }
 
+    /// Adds a finished command to the history and the counts. For a key of a dropped class, only a write that
+    /// began before the drop is recorded, and its success counts as unknown.
     fn record(&mut self, client: usize, asked: Asked, outcome: Outcome, result: Option<Literal>, now: u64) {
         let Asked { key, slot, verb, argument, start } = asked;
         let is_read = verb == Verb::Read;

@@ -14,9 +14,11 @@ use std::time::Duration;
 /// The index of writes in the arrays of [`Answers`]. Reads have the index of their mode.
 pub(super) const WRITE: usize = ReadMode::NAMES.len();
 
+/// A request that awaits its reply.
 pub(super) struct Call {
     node: usize,
     group: GroupId,
+    /// `None` for a write.
     mode: Option<ReadMode>,
     began: u64,
     /// The least value that the call must see.
@@ -26,14 +28,17 @@ pub(super) struct Call {
 /// How one node has answered for one group.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Answers {
+    /// The numbers of calls that were served.
     pub served: [u64; WRITE + 1],
     /// The calls that were answered without any simulated time passing.
     pub at_once: [u64; WRITE + 1],
     /// When the newest served call began.
     pub began: [u64; WRITE + 1],
+    /// The reads that were refused because the replica was too stale.
     pub refused_stale: u64,
 }
 
+/// One group's counter and its checkers. They take the counter's value as a slot.
 #[derive(Default)]
 pub(super) struct Counter {
     pub key: String,

@@ -1,4 +1,8 @@
-//! Damages the logs of all nodes at once, but leaves one copy of every entry. The nodes must repair them, and lose nothing.
+//! Damages the logs of all nodes at once, but leaves one copy of every entry. The nodes must repair them, and
+//! lose nothing.
+//!
+//! A log is written in *batches* of records. Its *mirror* holds a copy of the headers and of short record
+//! bodies, so only a long body must come from another node.
 
 use super::disk::Disk;
 use super::faults::RESTS_AFTER_MS;
@@ -17,7 +21,7 @@ use std::path::PathBuf;
 
 const BLOCK: usize = 4096;
 
-/// A body that only the logs of other nodes can replace.
+/// Identifies a record body that is too long for the mirror, so that only another node can replace it.
 pub(super) type Body = (GroupId, Slot, Digest);
 
 /// A batch of a log whose header is intact.
@@ -27,6 +31,7 @@ pub(super) struct Batch {
     header: Vec<u8>,
     /// The batch's intact bodies that only other nodes can replace.
     pub bodies: Vec<Body>,
+    /// Whether all its records are intact.
     is_whole: bool,
     /// Whether the batch has records and is the last. If it is destroyed, the node cannot tell whether
     /// another batch followed it.
@@ -48,6 +53,7 @@ impl DiskDamage {
         [DiskDamage::Flip, DiskDamage::Zero, DiskDamage::Misdirect, DiskDamage::Unreadable];
 }
 
+/// Parses the batches of one log file.
 fn batches_in(disk: &Disk, keys: &Keys, path: PathBuf) -> Vec<Batch> {
     let bytes = disk.readable_content(&path);
     let read = |at: usize| {
@@ -98,9 +104,9 @@ impl World {
         let mut all = Vec::from_iter((0..self.nodes.len()).map(|node| self.batches(node)));
         for node in (first..all.len()).chain(0..first) {
             let others = (0..all.len()).filter(|other| *other != node && !self.is_byzantine(*other));
-            let held = others
+            let held_bodies = others
                 .flat_map(|other| all[other].iter().flat_map(|it| &it.bodies).map(move |it| (other, it)));
-            let copies: SortedSet<&Body> = held
+            let copies: SortedSet<&Body> = held_bodies
                 .filter(|(other, body)| self.keeps_copies(*other, body.0))
                 .map(|(_, body)| body)
                 .collect();
@@ -139,12 +145,14 @@ impl World {
         first == Some(id(node)) && 2 <= others.count()
     }
 
+    /// Whether the batch's header has reached the log's mirror.
     fn is_mirrored(&self, node: usize, batch: &Batch) -> bool {
         let (data_disk, name) = (&self.nodes[node].data_disk, batch.path.to_string_lossy());
         let copy = PathBuf::from(name.replacen("wal", "headers", 1)).with_extension("headers");
         data_disk.readable_content(&copy).windows(BATCH_HEADER).any(|it| it == batch.header)
     }
 
+    /// Damages a random block of the batch, unless it was written too recently.
     pub(super) fn damage(&mut self, node: usize, batch: &Batch, harm: DiskDamage) {
         let Batch { path, range, .. } = batch;
         let (seed, disk) = (self.prng.next_u64() as usize, self.nodes[node].disk());

@@ -169,6 +169,7 @@ impl Disk {
         self.names.values().map(|inode| self.files[inode.0].content.len()).sum()
     }
 
+    /// Fails with EIO if an error is due, or with ENOSPC if `grows` more bytes do not fit.
     fn fallible(&mut self, grows: usize) -> io::Result<()> {
         if 0 < self.errors_due {
             self.errors_due -= 1;
@@ -372,6 +373,8 @@ impl Disk {
         self.harms.worn += u64::from(is_new);
         is_new
     }
+    /// Picks a random byte to damage: anywhere in a snapshot, or else in a block that was written at least
+    /// `age_ms` ago.
     fn old_place(&self, age_ms: u64, prng: &mut Prng) -> Option<(Inode, usize)> {
         let files: Vec<_> = self.names.iter().filter(|(_, i)| !self.files[i.0].content.is_empty()).collect();
         let (path, &inode) = *files.get(prng.below(files.len().max(1) as u64) as usize)?;
@@ -398,6 +401,7 @@ impl Disk {
 const BLOCK: usize = 4096;
 
 impl File {
+    /// Records the time of a write.
     fn written(&mut self, offset: usize, len: usize, now_ms: u64) {
         let blocks = self.content.len().div_ceil(BLOCK);
         self.written_at.resize(blocks, now_ms);

@@ -59,7 +59,7 @@ pub enum IoRequest {
 }
 
 enum FileOperation {
-    /// A read of a segment. It has taken place, and only its completion waits.
+    /// A read of a value segment or of the log's mirror. It has taken place, and only its completion waits.
     Fetch {
         buffer: Buffer,
         error: Option<io::Error>,
@@ -89,11 +89,13 @@ enum FileOperation {
 struct Socket {
     connection: Connection,
     peer: String,
+    /// The token of the pending receive.
     receive: Option<Token>,
     /// Arrived and not yet taken by the agent.
     inbox: VecDeque<Bytes>,
     /// Whether the other side has closed the connection.
     ended: bool,
+    /// Whether the connection was reset.
     broken: bool,
     send: Option<Sending>,
 }
@@ -157,23 +159,29 @@ pub struct SimDriver {
     pub io_requests: Vec<IoRequest>,
     pub(super) driver_options: SimDriverOptions,
     prng: Prng,
+    /// Whether the node is starting, has crashed while starting, or runs.
     mode: Mode,
+    /// The open files on the log's disk, by `FileId`.
     files: Vec<Option<Inode>>,
     /// The mounted file system, if the node repairs its files.
     pub(super) mounted: Option<Files>,
-    /// The open value segments and the log's mirror, which are on the disk of the snapshots.
+    /// The open files that are on the disk of the snapshots: the segments with long values, and the log's
+    /// mirror (the copy of its headers).
     segments: SortedMap<FileId, fs::File>,
     operations: SortedMap<u64, FileOperation>,
     /// The operations that were in flight when the node crashed during its startup.
     cut_short: Vec<FileOperation>,
     /// The token of each file operation, by its id.
     tokens: SortedMap<u64, Token>,
+    /// The id of the last file operation.
     operation: u64,
     sockets: SortedMap<u32, Socket>,
     listeners: SortedMap<u32, Listener>,
     last_fd: u32,
+    /// By buffer id, the received bytes that an agent holds. `free` has the unused ids.
     lent: Vec<Option<Bytes>>,
     free: Vec<u16>,
+    /// File buffers for reuse.
     spare: Vec<Buffer>,
 }
 

@@ -7,7 +7,8 @@ use quorate_replica::groups::Group;
 
 /// All replicas stop a log at the same slot, and the next era begins with the data that they had there.
 const STOPPED_STATE: &str = "an era begins with the sealed state";
-/// No replica starts an era without a state while the others could form a quorum with it.
+/// No replica begins the next era before a quorum has reached the stop slot. Otherwise replicas without the
+/// state could form a quorum.
 const STOPPED_QUORUM: &str = "an era begins after a quorum is sealed";
 
 /// A stop slot, the numbers of keys and bytes in the state there, and the nodes that have reached it.
@@ -30,7 +31,8 @@ impl EraStops {
         EraStops { byzantine, ..EraStops::default() }
     }
 
-    /// Checks a replica after a turn of its node.
+    /// Checks a replica after a turn of its node. `is_lenient` suspends the checks, after a disk has ignored
+    /// a sync.
     pub fn check(&mut self, group: &Group, node: usize, is_lenient: bool) {
         let (id, state, era) = (group.id, group.handover.state(), group.handover.core_era());
         let data = (group.store.keys.get(), group.store.memory.get());
@@ -44,7 +46,8 @@ impl EraStops {
         if state.number < era {
             self.left_behind.insert((id, era, node));
         }
-        // A replica that joins with an era waits in it from the start.
+        // Check the quorum when the first core begins an era. Skip a replica that joins the group during the
+        // switch, because it is in the new era from its start.
         let has_joined = group.class.is_switching() && group.previous.is_none();
         if 0 < era
             && !has_joined

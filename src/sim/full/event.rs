@@ -1,4 +1,8 @@
 //! [`Event`]: what the whole-node simulator schedules in virtual time.
+//!
+//! A `run_id` is the number of the node's start that scheduled the event, so that an event from before a
+//! crash is ignored. A *carried* message is one that the simulator delivers itself, bypassing the
+//! connections.
 
 use quorate_runtime::io::Token;
 use std::cmp::Ordering;
@@ -40,9 +44,9 @@ pub(super) enum Event {
     SpaceReturns,
     /// An operator's pause ends.
     Operator { index: usize },
-    /// The next batch for a counter or an eventual group is due.
+    /// The next batch of the counter workload, or for an eventually consistent group, is due.
     Load,
-    /// The trainer's pause ends.
+    /// The simulated client that trains a model ends its pause.
     Trainer,
 }
 

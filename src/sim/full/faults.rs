@@ -2,9 +2,10 @@
 //! seed has selected.
 //!
 //! Bit rot and misdirected writes affect only snapshots and data that is at least three seconds old, and only
-//! a minority of nodes (with PBFT, as many as may fail in addition to the Byzantine ones). Until the log has
-//! written its durability marker, a corrupt batch looks like a torn one. So a node that crashes that soon
-//! after a misdirected write is treated as one whose disk falsely reported success.
+//! a minority of nodes (with PBFT, as many as may fail in addition to the Byzantine ones). The age matters
+//! because the log marks a batch as durable only a little later, and until then a corrupt batch looks like a
+//! torn one. So a node that crashes that soon after a misdirected write is treated as one whose disk falsely
+//! reported success.
 
 use super::event::Event;
 use super::inspect::id;
@@ -137,10 +138,12 @@ impl World {
         }
     }
 
+    /// Draws whether a crash is a power failure, rather than a killed process.
     fn draw_power(&mut self) -> bool {
         self.prng.chance(self.swarm.power_of_ten, 10)
     }
 
+    /// Injects each kind of disk fault with its chance.
     fn harm_disks(&mut self) {
         let one_in = |prng: &mut Prng, chance| 0 < chance && prng.chance(chance, 100_000);
         let Swarm { error, full, slow, flip, wear, misdirect, .. } = self.swarm;
@@ -203,6 +206,8 @@ impl World {
         self.say_of(node, format_args!("its disk has {free} free bytes"));
         self.nudge(node);
     }
+    /// Damages one of a running node's disks at rest: flips a bit with `flips`, and otherwise makes a sector
+    /// unreadable.
     fn rot(&mut self, node: usize, flips: bool) {
         if self.nodes[node].instance.is_none() {
             return;
@@ -227,6 +232,7 @@ impl World {
         self.resets += 1;
         self.void(id);
     }
+    /// Resets the connection with this id.
     fn void(&mut self, id: u64) {
         for side in 0..2 {
             let Some(stream) = self.streams.get(id) else { return };

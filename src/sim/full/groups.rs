@@ -1,4 +1,5 @@
-//! Checks the properties of a whole-node run with several groups.
+//! Checks the properties of a whole-node run with several groups. *Healing* is the run's last phase, in which
+//! the faults have ended. A class's *parent* is the class that owns its prefix before it is created.
 //!
 //! - All nodes hold the same catalog at each version, and creating a class hides no acknowledged key.
 //! - After healing, every group with a quorum accepts writes at every node, even while another group has no
@@ -29,6 +30,7 @@ pub(super) struct GroupRun {
     first: Option<Configuration>,
     /// The newest catalog that any node has accepted.
     pub catalog: Arc<Catalog>,
+    /// The catalog with which the cluster began.
     pub genesis: Arc<Catalog>,
     router: Router,
     versions: SortedMap<u64, Arc<Catalog>>,
@@ -37,14 +39,17 @@ pub(super) struct GroupRun {
     /// The prefixes that operators have asked for, and those that they have begun to drop. None is used twice.
     pub new_prefixes: Vec<String>,
     pub dropped_prefixes: Vec<String>,
-    /// Acknowledged keys under new prefixes that no class has owned yet. Clients never delete them.
+    /// For each new prefix whose class has never been active, a key that was acknowledged under it, and so
+    /// belongs to the parent. Clients never delete such keys.
     keys_of_parents: SortedMap<String, String>,
+    /// The prefixes of all classes that have been active.
     ever_active: SortedSet<String>,
     stage: Stage,
     /// The nodes at which a group has acknowledged a write in this stage.
     served: SortedSet<(usize, GroupId)>,
     /// The groups that have yet to acknowledge a write at the node that `World::wanted` names.
     owing: Vec<GroupId>,
+    /// The number of keys that `probe_keys` has generated.
     probes: u64,
 }
 
@@ -55,7 +60,7 @@ pub(super) enum Excess {
     Snapshots(String),
 }
 
-/// The steps of healing that precede the audit.
+/// The steps of healing that precede the audit, the final read of every key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     /// Operators complete their requests.
@@ -89,7 +94,8 @@ impl GroupRun {
         }
     }
 
-    /// Checks the `catalog` that a node follows.
+    /// Checks the `catalog` that a node follows. `is_lenient` suspends the checks, after a disk has ignored a
+    /// sync.
     pub fn follows(&mut self, node: usize, catalog: &Arc<Catalog>, is_lenient: bool) {
         if self.followed.insert(node, catalog.clone()).is_some_and(|last| Arc::ptr_eq(&last, catalog)) {
             return;
@@ -131,7 +137,7 @@ impl GroupRun {
     }
 
     /// Returns a fresh key for each group in `owing`. If a dropped class's prefix now belongs to the group,
-    /// the key has that prefix, to check that the prefix is no longer fenced.
+    /// the key has that prefix, to check that writes to it are accepted again.
     pub fn probe_keys(&mut self) -> Vec<String> {
         let mut keys = Vec::new();
         for group in &self.owing {
@@ -215,7 +221,8 @@ impl World {
         groups.first = (0 < now.epoch).then(first);
         let is_changing =
             is_operating || groups.catalog.classes.iter().any(|class| class.state != ClassState::Active);
-        // A change cannot complete while a group lacks its quorum. The prefix then stays fenced.
+        // Wait for a change of classes only if it can complete. While a group lacks its quorum it cannot, and
+        // writes to its prefix stay refused.
         let can_complete = self.swarm.has_operations() || groups.have_quorums(live);
         if is_changing && can_complete && !matches!(groups.stage, Stage::Isolated(_)) {
             groups.enter(Stage::Changes);
@@ -238,7 +245,8 @@ impl World {
                     !groups.have_quorums(&rest) && active().any(|class| groups.has_quorum(class, &rest))
                 };
                 let isolated = live.iter().copied().find(stalls_some);
-                // With many groups, this stage costs as much as several operations.
+                // With many groups this stage is expensive, so a run with operations enters it only one time
+                // in eight.
                 let isolated = isolated.filter(|_| !self.swarm.has_operations() || self.prng.chance(1, 8));
                 groups.enter(isolated.map_or(Stage::Done, Stage::Isolated));
                 isolated.into_iter().for_each(|node| self.network.split(1 << node));
@@ -307,7 +315,7 @@ fn excess_snapshot(mut files: impl Iterator<Item = (GroupId, usize)>, catalog: &
 
 fn excess_log(instance: &Instance) -> Option<Excess> {
     let (config, groups) = (instance.directory.config(), instance.directory.latest());
-    // The log of a lone group is bounded by that group's snapshots.
+    // Skip a shard with one group, whose log is bounded by that group's snapshots.
     (0..config.cluster.shards).filter(|shard| groups.hosted(*shard).nth(1).is_some()).find_map(|shard| {
         let mut sizes = LogSizes::default();
         instance.report_shard(shard, &mut sizes);
@@ -317,7 +325,9 @@ fn excess_log(instance: &Instance) -> Option<Excess> {
 
 #[derive(Default)]
 struct LogSizes {
+    /// The bytes of the records that the log must keep.
     live: Option<u64>,
+    /// The bytes of log files that it occupies for them.
     needed: Option<u64>,
 }
 

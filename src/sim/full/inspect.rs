@@ -22,7 +22,7 @@ pub(super) enum Waiter {
     Eventual(eventual::Call),
     /// With the number of a large value.
     Large(usize),
-    /// A directed scenario, which finds the replies in [`Calls::last`].
+    /// A scripted scenario, which finds the replies in [`Calls::last`].
     Scenario,
     Nobody,
 }

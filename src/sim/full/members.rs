@@ -1,5 +1,6 @@
 //! Tracks and checks the membership of a simulated cluster as nodes join and leave. The nodes after the
-//! initial ones are down until an operator needs them.
+//! initial ones are down until an operator needs them. *Healing* is the cluster's automatic replacement of a
+//! failed member by a spare.
 
 use super::event::Event;
 use super::inspect::{id, index};
@@ -46,7 +47,7 @@ pub(super) struct Members {
     pub catalog: Arc<Catalog>,
     /// The nodes that are witnesses, or are to become ones.
     witnesses: NodeSet,
-    /// The later nodes that the cluster may know of.
+    /// The nodes after the initial ones that the cluster may know of.
     pub used: NodeSet,
     /// The nodes that were registered as spares for healing.
     pub spares: NodeSet,
@@ -54,7 +55,8 @@ pub(super) struct Members {
     pub destroyed: NodeSet,
     /// The nodes that healing has begun to replace.
     pub evicted: NodeSet,
-    /// The nodes that cannot hand over their eventual and queued writes, because they stay down or have lost files.
+    /// The nodes that cannot pass on the writes that only they hold (eventually consistent or queued ones),
+    /// because they stay down or have lost files.
     pub stranded: NodeSet,
 }
 
@@ -82,6 +84,8 @@ impl Members {
         self.has_spare() && !self.destroyed.and(self.newest().nodes()).is_empty()
     }
 
+    /// Checks the membership that `node` follows against the others of its epoch. Returns whether the epoch
+    /// is new.
     fn follow(&mut self, node: usize, membership: &Membership, is_lenient: bool) -> bool {
         let is_new = self.newest().epoch < membership.epoch;
         let known = self.epochs.entry(membership.epoch).or_insert_with(|| membership.clone());
@@ -134,8 +138,9 @@ impl World {
         self.members.newest().nodes().iter().filter(is_lost).collect()
     }
 
-    /// Whether group 1 must make progress while its members change. A witness cannot replace entries that only a lost node has, and a
-    /// change may have counted on a node before its disk failed.
+    /// Whether group 1 must make progress although members may have lost their data. After such a loss, that
+    /// needs a majority of the voters and two more conditions: no witness, which cannot replace entries that
+    /// only the lost node had, and no running change, which may have counted on that node.
     pub(super) fn has_quorum_of_members(&self) -> bool {
         let (now, lost) = (self.members.newest(), self.lost().without(self.members.destroyed));
         lost.is_empty()
@@ -177,6 +182,7 @@ impl World {
             }
         }
     }
+    /// Crashes a node, and keeps it down.
     fn take_out(&mut self, node: NodeId, why: &str) {
         self.say_of(index(node), format_args!("stays down: {why}"));
         self.crash(index(node), false);

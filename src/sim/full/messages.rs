@@ -32,6 +32,7 @@ pub(super) enum Carried {
 }
 
 impl Carried {
+    /// Whether this message bypasses the connections.
     fn takes(self, Outgoing { to, message, .. }: &Outgoing) -> bool {
         let is_forwarded = matches!(message, Message::Forward(_));
         !is_client(*to) && (self == Carried::All || self == Carried::OfCores && !is_forwarded)
@@ -42,9 +43,11 @@ impl Carried {
 #[derive(Default)]
 pub(super) struct Output {
     pub sent: Vec<Outgoing>,
+    /// The packets that the stores of eventually consistent groups have passed to their cores.
     pub packets: Vec<(GroupId, Packet)>,
-    /// The certified states of which a part has arrived.
+    /// The snapshots of which a Byzantine-tolerant state transfer has received a part.
     pub transfers: Vec<SnapshotId>,
+    /// The group of each read of old entries from the log.
     pub log_reads: Vec<GroupId>,
 }
 
@@ -135,8 +138,9 @@ impl World {
 
     /// Sends a message after `hold` nanoseconds.
     pub(super) fn transmit(&mut self, from: usize, to: usize, mut outgoing: Outgoing, hold: u64) {
-        // On a real link, the handshake first establishes which incarnation the log position belongs to. So
-        // omit the position if the receiver does not know this incarnation yet.
+        // A report tells the peer the sender's log position, to detect a rollback. On a real link, the
+        // handshake first establishes which incarnation the position belongs to. So omit the position if the
+        // receiver does not know this incarnation yet.
         if let Message::Forward(forward::Message::Report { position, .. }) = &mut outgoing.message
             && self.nodes[from]
                 .instance

@@ -1,4 +1,4 @@
-//! [`GroupMix`]: the groups and shards that a seed selects.
+//! [`GroupMix`]: the groups and shards that a seed selects for a whole-node run, and the simulated operators that change them.
 
 use super::pbft::Pbft;
 use crate::options::{Faults, Options, ProtocolName};
@@ -36,7 +36,7 @@ impl GroupMix {
         GroupMix { shards: 1, partitions: 1, classes, pbft, protocol, operators, pause_us, relaxed, switches }
     }
 
-    /// `first` has the settings of group 1 if that is Byzantine-tolerant.
+    /// Draws a mix. `first` has the PBFT settings of group 1 if that is Byzantine-tolerant.
     pub(super) fn draw(prng: &mut Prng, nodes: usize, first: Option<&Pbft>, options: &Options) -> GroupMix {
         let is_mixed = BYZANTINE_MEMBERS_MIN <= nodes && prng.chance(3, 4);
         // Nodes are Byzantine only where group 1 tolerates that.

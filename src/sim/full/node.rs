@@ -1,5 +1,6 @@
 //! A node of the whole-node simulation: all agents that `node::wiring` creates, on one simulated driver, in
-//! one thread.
+//! one thread. *World time* is the simulator's true time in nanoseconds, from which each node's clocks
+//! deviate.
 
 use super::disk::{Disk, DiskFaultCounts};
 use super::driver::{Silent, SimDriver, SimDriverOptions};
@@ -75,7 +76,7 @@ pub(super) fn admin_token() -> Token {
 pub struct Instance {
     /// Its driver, with the disk of the log.
     pub driver: SimDriver,
-    /// Shard by shard in the order of the wiring, which is that of `Token::agent`.
+    /// The agents, shard by shard. An agent's index here is its `Token::agent`.
     pub(super) agents: Vec<Box<dyn NodeAgent>>,
     pub admin_thread: SimAdminThread,
     pub(super) services: Services,
@@ -89,11 +90,11 @@ pub struct Instance {
     /// The shared counters of a graceful shutdown.
     pub ending: Ending,
     pub(super) incarnation: u64,
-    /// The newest durable batch of the log.
+    /// The number of the log's newest durable batch.
     pub(super) position: SharedCounter,
     /// The peer counters of each shard.
     pub(super) peers: Vec<BTreeMap<NodeId, PeerCounters>>,
-    /// The agents whose thread is busy with a long command.
+    /// The names of the agents that get no turn, as if their thread were busy with a long command.
     pub(super) stalled: &'static [&'static str],
     completions: Vec<Completion>,
     /// For each agent, the number of passes of the last turn in which it did work. The admin thread is last.
@@ -145,7 +146,9 @@ pub struct Common {
     /// The nodes after the initial members.
     spares: Vec<Member>,
     regions: Vec<Option<String>>,
+    /// How long a file operation of the admin thread takes.
     pub(super) file_delay: Duration,
+    /// Whether the nodes repair damaged files instead of refusing to start.
     repairs: bool,
     has_continuous_backup: bool,
 }
@@ -213,6 +216,7 @@ impl Common {
             has_continuous_backup: swarm.has_continuous_backup,
         }
     }
+    /// The configuration of the node with this index.
     pub(super) fn of(&self, index: usize) -> Resolved {
         let mut config = self.config.clone();
         config.node.id = NodeId(index as u8 + 1);
@@ -230,6 +234,7 @@ impl Common {
     pub(super) fn member(&self, index: usize) -> quorate_core::wire::members::Member {
         members::joining(&self.of(index)).expect("it is a spare")
     }
+    /// The initial membership.
     pub(super) fn genesis(&self) -> Membership {
         members::genesis(&self.config)
     }
@@ -351,8 +356,9 @@ impl Node {
         [self.disk().harms, self.data_disk.harms]
     }
 
-    /// Starts the node. With `writes`, it crashes after that many writes, unless it has started by then.
-    /// Returns the duration of the startup on its own clock, or `None` if it has not started.
+    /// Starts the node. With `writes`, it crashes after that many writes, unless it has started by then, and
+    /// `power` makes that crash a power failure. Returns the duration of the startup on its own clock, or
+    /// `None` if it has not started.
     pub fn start(
         &mut self,
         common: &Common,
@@ -456,6 +462,7 @@ impl Node {
         Ok(Parts { directory, services, agents, peers, first, incarnation: origin.boot })
     }
 
+    /// Starts the agents, and makes the node a running one.
     fn live(&mut self, parts: Parts, mut driver: SimDriver, admin_thread: SimAdminThread) {
         let Parts { directory, services, mut agents, peers, first, incarnation } = parts;
         let ((status, position, store, ending, caller), probe) = (first, services.probe.clone());
@@ -504,7 +511,8 @@ impl Node {
         self.down = Some(Down::Crashed);
     }
 
-    /// One turn of a running node.
+    /// One turn of a running node: passes over all agents until none has work. `skip_per_mille` is the chance
+    /// that an agent is skipped in a pass in which the node is slow.
     pub fn turn(&mut self, now: u64, prng: &mut Prng, skip_per_mille: u64) -> Turn {
         let (local, clock) = (self.local(now), self.clock(now));
         let data_disk = &mut self.data_disk;

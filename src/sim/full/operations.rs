@@ -114,7 +114,8 @@ impl Swarm {
             (when(Fault::BitFlip, &[0, 0, 10, 30]), when(Fault::DiskFull, &[0, 0, 10]));
         (self.force, self.repairs) = (when(Fault::Blackout, &[0, 10]), 0 < self.damage);
         if self.repairs {
-            // Make some values long, because the log's mirror could repair any short body.
+            // Make some values long. A short record body is repaired from the log's own mirror, and only a
+            // long one from another node.
             self.ballast = self.ballast.max(600);
         }
         self.has_large_values = prng.chance(1, 4);
@@ -126,8 +127,8 @@ impl Swarm {
         }
     }
 
-    /// An operation takes seconds, so faults are rarer and the load is lighter than in other runs. No disk loses the last copy of
-    /// an entry.
+    /// Draws the fault rates and the load. An operation takes seconds, so faults are rarer and the load is
+    /// lighter than in other runs. No disk loses the last copy of an entry.
     fn draw_faults(prng: &mut Prng, options: &Options) -> Swarm {
         let (drawn, calm) = (Swarm::draw(prng), Swarm::calm(0));
         let mut when = |fault, chances: &[u64]| pick(prng, chances) * u64::from(options.faults.has(fault));
@@ -149,7 +150,7 @@ impl Swarm {
             segment_bytes: calm.segment_bytes,
             window_bytes: calm.window_bytes,
             driver_options: calm.driver_options,
-            // The catalog is one batch, with the keys of every class.
+            // A batch must be able to hold the catalog, with the cryptographic keys of every class.
             sizes: Sizes { body_max: 48 << 10, ..calm.sizes },
             ..drawn
         };
@@ -160,7 +161,8 @@ impl Swarm {
         swarm.within(options)
     }
 
-    /// The eventual class is the last, which the Redis clients leave alone.
+    /// Draws at most one class of each protocol. The eventually consistent class comes last, and the Redis
+    /// clients leave the last class alone.
     fn draw_classes(&self, prng: &mut Prng) -> Vec<Definition> {
         let (nodes, of_four) = (self.initial(), pick(prng, &[1, 2, 2, 4]));
         let mut classes = Vec::new();
@@ -239,7 +241,8 @@ impl World {
         self.plan_within(LOAD_US, Event::Load);
     }
 
-    /// The nodes whose eventual writes may be missing until they return, because they were removed while nobody reached them.
+    /// The nodes whose eventually consistent writes may be missing until they return, because they were
+    /// removed while nobody reached them.
     pub(super) fn abandoned(&self) -> NodeSet {
         self.eventual.abandoned.or(self.members.destroyed).or(self.members.evicted)
     }

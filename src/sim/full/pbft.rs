@@ -40,9 +40,10 @@ pub struct Pbft {
     pub attacks: Vec<Attack>,
 }
 
-/// The attack numbers of a Byzantine node (`node::byzantine::watch`): during the faults, and after everything
-/// else is healed.
+/// A Byzantine node runs the coalition that a shared counter selects (`node::byzantine::watch`). This value
+/// selects the one for the phase with faults.
 const ATTACKING: u64 = 1;
+/// Selects the calm coalition, for the final phase without faults.
 const ATTACKING_CALMLY: u64 = 2;
 
 impl Pbft {
@@ -142,7 +143,8 @@ impl Pbft {
     }
 }
 
-/// Returns two coalitions of the group's Byzantine nodes: one for the faults, and a calm one for healing.
+/// Returns two *coalitions*, each an attacker that controls all Byzantine nodes of the group: one for the
+/// phase with faults, and a calm one for the final phase.
 pub fn coalitions(
     pbft: &Pbft,
     config: &Resolved,
@@ -161,7 +163,7 @@ pub fn coalitions(
     vec![coalition(), calm]
 }
 
-/// The attack number with which a Byzantine node runs all its attacks.
+/// A counter that selects the coalition which runs all its attacks.
 pub fn loud() -> SharedCounter {
     SharedCounter::new(ATTACKING)
 }

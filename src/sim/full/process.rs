@@ -1,4 +1,4 @@
-//! [`Process`]: the simulator's backend of `sync::env`, for a node's admin thread or an operator's command.
+//! [`Process`]: the simulator's backend of `sync::env`, which gives async tasks their time, entropy, files and connections. It runs a node's admin thread or an operator's command. To *enter* a process is to make it the current thread's environment.
 
 use super::disk::{Disk, Files, Mounted};
 use super::node::Seeded;
@@ -28,6 +28,7 @@ pub(super) struct Process {
     executor: Rc<Executor>,
     host: Rc<Host>,
     woken: Arc<Woken>,
+    /// No task runs before this time.
     resumes_at: Cell<Instant>,
     pub files: Files,
 }
@@ -42,6 +43,7 @@ pub(super) struct Dial {
 struct Host {
     /// Stands for the local time 0. Only differences from it are ever seen.
     zero: std::time::Instant,
+    /// The monotonic and the wall clock.
     clocks: Cell<(Instant, Stamp)>,
     entropy: RefCell<Seeded>,
     file_delay: Cell<Duration>,
@@ -64,7 +66,8 @@ impl Process {
         self.host.file_delay.set(self.host.file_delay.get().min(limit));
     }
 
-    /// A slow file operation takes `file_delay` on average.
+    /// A slow file operation takes `file_delay` on average. `short_reads` is the chance of a short read, per
+    /// 1,000.
     pub fn new(seed: u64, file_delay: Duration, short_reads: u64) -> Process {
         let (mut prng, woken) = (Prng::from_seed(seed), Arc::<Woken>::default());
         let files = Files::new(prng.next_u64(), short_reads);

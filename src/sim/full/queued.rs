@@ -1,4 +1,7 @@
 //! A workload of queued writes, and the check that no operation discards a write that only one node has.
+//!
+//! A node stores a *queued write* locally, answers with a *receipt* (`+DEFERRED`), and later *hands it over*
+//! to the key's group.
 
 use super::inspect::{Waiter, encode, id};
 use super::members::member_id;
@@ -28,8 +31,8 @@ struct Queued {
 pub(super) struct QueuedWrites {
     by_key: SortedMap<String, Vec<Queued>>,
     count: usize,
-    /// Whether a write may have two keys. Only a directed scenario can know that the class will not be
-    /// Byzantine-tolerant when such a write spans its partitions.
+    /// Whether a write may have two keys. A resize may separate them, which is allowed only while the class
+    /// is not Byzantine-tolerant. Only a scripted scenario can guarantee that.
     pub allows_pairs: bool,
 }
 
@@ -83,6 +86,7 @@ impl World {
         }
     }
 
+    /// Reads every key at the node `reader`, and checks that its queued writes ran once and in order.
     pub(super) fn check_queued_writes(&mut self, reader: usize) {
         let (writes, lost) = (std::mem::take(&mut self.queued.by_key), self.members.stranded);
         for (key, writes) in &writes {

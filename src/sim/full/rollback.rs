@@ -14,7 +14,7 @@ use quorate_core::base::incarnation;
 const NO_VOTE: &str = "rolled-back nodes take no part";
 /// Only a node that has lost durable state stops for that reason.
 const SOUND_RUN: &str = "sound nodes keep running";
-/// The most batches that may be on disk before the log knows that they are durable.
+/// The most log batches that may be on disk before the log knows that they are durable.
 const IN_FLIGHT_MAX: u64 = 4;
 
 /// A copy of a running node's disks.
@@ -22,6 +22,7 @@ pub(super) struct Backup {
     node: usize,
     disks: (Disk, Disk),
     incarnation: u64,
+    /// The number of the log's newest durable batch at the time of the copy.
     position: u64,
 }
 

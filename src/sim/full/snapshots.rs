@@ -153,7 +153,7 @@ impl SimAdminThread {
         self.logged.clear();
         let due = self.run();
         self.bell.ring();
-        // Finding the rings empty takes two rounds.
+        // Do not count the two rounds that the manager needs to find its queues empty.
         due + self.run().saturating_sub(2)
     }
 
@@ -163,7 +163,8 @@ impl SimAdminThread {
         let rounds = self.process.run(|| {
             for path in files.take_renamed().iter().filter(|path| is_snapshot(path)) {
                 self.published.extend(read_back(path, files.has_lost()));
-                // The checkers must see the state that waits for this snapshot, and a crash may come before its name is synced.
+                // Pause until the next instant. The checkers can then see the node while it waits for this
+                // snapshot, and a crash can strike before the file's name is synced.
                 self.process.pause();
             }
         });
@@ -192,8 +193,9 @@ pub(super) fn is_snapshot(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "qs")
 }
 
-/// Reads a snapshot. `None` if the disk may have damaged it, because only a compressed file is verified as it
-/// is read.
+/// Reads a snapshot. `has_lost` says that the disk may have damaged data. The result is then `None` for an
+/// unreadable file, and also for an uncompressed one, because only a compressed file is verified as it is
+/// read.
 fn read_back(path: &Path, has_lost: bool) -> Option<(SnapshotId, Vec<u8>)> {
     let read = Reader::open(path).and_then(|mut reader| Ok((reader.read_at(0, usize::MAX)?, reader)));
     hold!(READABLE, read.is_ok() || has_lost, "{}: {:?}", path.display(), read.as_ref().err());
@@ -201,9 +203,9 @@ fn read_back(path: &Path, has_lost: bool) -> Option<(SnapshotId, Vec<u8>)> {
     (reader.is_compressed() || !has_lost).then(|| (reader.id(), bytes))
 }
 
-/// The number of snapshots of each group in `place`. The bases of the newest two do not count. Neither does a
-/// file that a disk fault may have left behind until the next snapshot or start.
-pub(super) fn snapshots_on(disk: &Disk, place: &Path) -> BTreeMap<GroupId, usize> {
+/// The number of snapshots of each group in `directory`. The files that the newest two build on do not count.
+/// Neither does a file that a disk fault may have left behind until the next snapshot or start.
+pub(super) fn snapshots_on(disk: &Disk, directory: &Path) -> BTreeMap<GroupId, usize> {
     let count = |(group, found): (GroupId, Vec<Found>)| {
         let (newest, older) = found.split_at(found.len().min(2));
         let readers = newest.iter().filter_map(|file| Reader::open(&file.path).ok());
@@ -212,7 +214,8 @@ pub(super) fn snapshots_on(disk: &Disk, place: &Path) -> BTreeMap<GroupId, usize
         let is_sound = !disk.harms.has_lost() && disk.harms.errors == 0;
         (group, newest.len() + older.iter().filter(|file| is_sound && !bases.contains(&file.path)).count())
     };
-    disk.clone().with_files(|| snapshot_files::survey_all(place).into_iter().flatten().map(count).collect())
+    disk.clone()
+        .with_files(|| snapshot_files::survey_all(directory).into_iter().flatten().map(count).collect())
 }
 
 #[cfg(test)]

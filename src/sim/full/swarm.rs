@@ -107,20 +107,21 @@ pub struct Swarm {
     pub groups: Option<GroupMix>,
     /// The changes of members, if there are any. `nodes` then includes the spares.
     pub members: Option<MemberMix>,
-    /// Whether a model is trained beside the clients.
+    /// Whether a machine-learning model is trained beside the clients' workload.
     pub(super) trains: bool,
     /// Whether nodes mirror and scrub their logs, and repair their files.
     pub(super) repairs: bool,
     /// The logs of all nodes are damaged at once.
     pub(super) damage: u64,
-    /// The disks of one node or of all are down to their reserve for a while.
+    /// The free disk space of one node or of all falls to the reserve for a while, so that writes which add
+    /// data are refused.
     pub(super) short: u64,
     /// Whether a class gets large values, and evicts them.
     pub(super) has_large_values: bool,
     /// Whether the nodes run the agent of the continuous backup. In any other run, its timer would only use
     /// up events.
     pub(super) has_continuous_backup: bool,
-    /// A new cluster is forced from copies of all data directories.
+    /// A new cluster is created from copies of all data directories, as after the loss of a quorum.
     pub(super) force: u64,
     /// Which messages bypass the connections. `None` if the simulation does not intercept the replicas'
     /// messages.
@@ -133,6 +134,7 @@ pub struct Swarm {
     pub(super) regions: usize,
     /// The unit of the delays between regions.
     pub(super) wan_us: u64,
+    /// The index of the region whose nodes are all Byzantine, if there is one.
     pub(super) byzantine_region: Option<usize>,
     /// Wall clocks start less than this far apart.
     pub(super) skew_ms: u64,
@@ -140,6 +142,7 @@ pub struct Swarm {
     pub(super) configure: fn(&mut Resolved),
 
     pub(super) raft: Raft,
+    /// The size of a log segment, in bytes.
     pub(super) segment: u64,
 }
 
@@ -198,7 +201,8 @@ impl Swarm {
             swarm.add_groups(&mut Prng::from_seed(seed.rotate_left(29) ^ 2), options);
         }
         let mut swarm = swarm.within(options);
-        // Decide by the seed's high bits, so that the small seeds which tests name keep their runs.
+        // Give some runs the agents of a node with nine threads. Decide by the seed's high bits, so that the
+        // small seeds which tests name keep their runs.
         if (seed >> 32) % 4 == 1 {
             swarm.configure = |config| config.placement.cores = Cores::Number(9);
         }
@@ -218,10 +222,12 @@ impl Swarm {
         }
         // Without repairs, a damaged node refuses to start, as an embedded engine does.
         swarm.repairs = 0 < swarm.flip + swarm.wear + swarm.misdirect && !seed.is_multiple_of(4);
-        // Other damage, or a change of members, could take the last copy.
+        // A run that damages all logs at once has no other disk damage and no change of members, which could
+        // destroy the last copy of an entry.
         if 0 < swarm.flip && seed % 2 == 1 && swarm.members.is_none() && 1 < swarm.nodes {
             (swarm.damage, swarm.flip, swarm.wear, swarm.misdirect, swarm.rollback) = (40, 0, 0, 0, 0);
-            // Make some values long, because the log's mirror could repair any short body.
+            // Make some values long. A short record body is repaired from the log's own mirror, and only a
+            // long one from another node.
             swarm.ballast = swarm.ballast.max(600);
         }
         swarm
@@ -232,6 +238,7 @@ impl Swarm {
         self.members.map_or(self.nodes, |mix| mix.initial)
     }
 
+    /// Whether this is a run of `--operations`, in which both the members and the groups change.
     pub(super) fn has_operations(&self) -> bool {
         self.members.is_some() && self.groups.is_some()
     }
@@ -251,7 +258,8 @@ impl Swarm {
     }
 
     pub(super) fn allow_byzantine_classes(&mut self, pbft: Pbft) {
-        // A class tolerates as many faults as its size allows, and several may share a ring.
+        // Size the limits for the worst case: a class tolerates as many faults as its size allows, and
+        // several classes may share a ring.
         self.fit(&Pbft { faulty: (self.nodes - 1) / 3, ..pbft.clone() });
         self.sizes.ring_values = self.sizes.ring_values.max(96 * self.nodes);
         self.groups.as_mut().expect("it has classes").pbft = Some(pbft);
@@ -431,8 +439,8 @@ impl Swarm {
             snapshot_threshold: often(&[3, 10, 40, 200, 10_000]),
             snapshot_bytes: often(&[500, 8 << 10, 1 << 20]),
             snapshot_keep: often(&[1, 5, 50]),
-            // Chunks smaller than a quarter of what a node allows would let the log outrun every snapshot
-            // transfer.
+            // The smallest value is a quarter of what a node allows. With smaller chunks, the log would
+            // outrun every snapshot transfer.
             chunk_bytes: often(&[1024, 4096, 16 << 10]) as usize,
             encrypt: often(&[0, 0, 1]) == 1,
         };

@@ -43,11 +43,11 @@ impl Trace {
         loop {
             let magic = MAGIC.to_le_bytes();
             let start = buffer.windows(magic.len()).position(|window| window == magic);
-            // The end may be the beginning of a frame.
-            let strange = start.unwrap_or(buffer.len().saturating_sub(magic.len() - 1));
-            if 0 < strange {
-                lines.push(format!("{strange} bytes that are no frame"));
-                buffer.drain(..strange);
+            // Without a match, keep the last bytes, which may be the beginning of a frame's magic number.
+            let unframed = start.unwrap_or(buffer.len().saturating_sub(magic.len() - 1));
+            if 0 < unframed {
+                lines.push(format!("{unframed} bytes that are no frame"));
+                buffer.drain(..unframed);
             }
             let Some(header_bytes) = buffer.first_chunk::<HEADER_BYTES>().filter(|_| start.is_some()) else {
                 return lines;

@@ -26,7 +26,7 @@ const MOVES_ONE_IN: u64 = 40;
 
 impl World {
     /// Handles the I/O requests of a node.
-    pub(super) fn grant(&mut self, node: usize) {
+    pub(super) fn handle_io_requests(&mut self, node: usize) {
         loop {
             let run_id = self.nodes[node].starts;
             let Some(running) = &mut self.nodes[node].instance else { return };
@@ -296,9 +296,11 @@ impl World {
 
     // ---- clients ------------------------------------------------------------------------------------------------
 
+    /// Draws a client's pause before its next request, in nanoseconds.
     fn think(&mut self) -> u64 {
         let think_us = match self.is_healing && self.swarm.has_operations() {
-            // Idle groups cost nothing while an operation waits, and the audit need not take long.
+            // Pause long while an operation runs, because idle groups cost no events. Pause briefly in the
+            // audit, the final read of every key.
             true if self.is_operating() => 3_000_000,
             true if self.phase == Phase::Audit => 1000,
             _ => self.swarm.think_us,

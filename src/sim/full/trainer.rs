@@ -1,8 +1,9 @@
-//! The [`Trainer`] runs training rounds of one model through any correct node, repeats each call that fails,
+//! The [`Trainer`] is a simulated client that runs rounds of distributed training on one model: workers push
+//! gradient vectors, and the cluster aggregates them. It uses any correct node, repeats each call that fails,
 //! and checks every result bit for bit.
 //!
-//! With a deadline or an operator only n - f workers push, so the vectors of a round are known whenever it
-//! closes.
+//! If a deadline or an operator closes the rounds, only n - f workers push. So the trainer knows which
+//! vectors a round has, at whatever moment it closes.
 
 use super::event::Event;
 use super::world::World;
@@ -20,6 +21,7 @@ const MODEL_AGREEMENT: &str = "model agreement";
 const PAUSE_US: u64 = 20_000;
 /// The bytes of the vectors in one call. The simulated nodes have small limits.
 const CALL_BYTES_MAX: usize = 2400;
+/// The learning rate.
 const RATE: f32 = 0.5;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,6 +43,7 @@ pub(super) struct Trainer {
     round: u64,
     step: Step,
     vectors: Vec<Vec<f32>>,
+    /// The aggregate of the previous round, which some rules start from.
     previous: Option<Vec<f32>>,
     parameters: Vec<f32>,
     /// The call in flight. A node that crashes drops its sender.
@@ -92,10 +95,12 @@ impl Trainer {
         self.step = Step::Push(0);
     }
 
+    /// The workers, from `first` on, whose vectors fit into one call.
     fn pushers(&self, first: usize) -> std::ops::Range<usize> {
         first..self.vectors.len().min(first + CALL_BYTES_MAX / (4 * self.parameters.len()))
     }
 
+    /// The commands of the current step.
     fn batch(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut add = |op, argv: String, vector: Option<&[f32]>| {

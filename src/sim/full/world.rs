@@ -43,7 +43,7 @@ const HEALING_MAX: u64 = 120_000 * MS;
 /// The maximum file delay after healing. A longer one counts as a fault: a group may take a snapshot at every
 /// slot, and a replica then cannot keep up with its clients.
 const HEALED_FILE_DELAY: std::time::Duration = std::time::Duration::from_millis(20);
-/// How long a cluster without a live majority is watched.
+/// How long a healed cluster without a live quorum keeps running before the run ends.
 const WATCHED: u64 = 3_000 * MS;
 /// Property: a node that has lost no durable data starts. Falsely detected damage would take nodes out of
 /// service (hazard S7).
@@ -166,18 +166,23 @@ pub struct World {
     pub(super) swarm: Swarm,
     pub(super) common: Common,
     pub(super) nodes: Vec<Node>,
+    /// The simulator's own state for each node.
     pub(super) outside: Vec<NodeRecord>,
     pub(super) network: Network,
     /// Byzantine nodes, which the checks exempt.
     pub(super) byzantine: NodeSet,
     /// Nodes whose disks may suffer bit rot.
     pub(super) rotting: Vec<usize>,
+    /// The copy of a node's disks for a rollback.
     pub(super) backup: Option<Backup>,
+    /// Whether the faults have ended.
     pub(super) is_healing: bool,
+    /// Whether the logs of all nodes have been damaged at once.
     pub(super) has_damaged_all: bool,
     pub(super) groups: Option<GroupRun>,
     pub(super) members: Members,
     pub(super) operators: Vec<Operator>,
+    /// The newest backup that an operator has taken. It is restored at the end of the run.
     pub(super) last_backup: Option<operator::Backup>,
     pub(super) trainer: Option<Trainer>,
     pub(super) streams: Streams,
@@ -191,7 +196,9 @@ pub struct World {
     pub(super) eventual: Eventual,
     pub(super) regions: Regions,
     pub(super) clients: Vec<Client>,
+    /// For each client, the id of its current timer. Events of older timers are ignored.
     pub(super) timers: Vec<u64>,
+    /// The clients' keys and history.
     pub(super) account: Account,
     /// The number of times that traffic between nodes was altered.
     pub(super) tampered: u64,
@@ -208,6 +215,7 @@ pub struct World {
     serial: u64,
     pub(super) checks: Checks,
     pub(super) events: u64,
+    /// A hash of everything that has happened.
     transcript: u64,
     pub(super) failures: u64,
     pub(super) resets: u64,
@@ -232,8 +240,8 @@ impl World {
         world.play_seed(seed, events)
     }
 
-    /// A restore undoes acknowledged writes, which the other checkers forbid, so it runs on a separate
-    /// cluster.
+    /// Runs the simulation, and for some seeds also a scenario that restores a backup. That scenario has its
+    /// own cluster, because a restore undoes acknowledged writes, which the other checkers forbid.
     fn play_seed(self, seed: u64, events: u64) -> Outcome {
         let restores = self.swarm.has_operations() && seed % 4 == 3;
         let outcome = self.play(events);
@@ -242,6 +250,7 @@ impl World {
         }
         outcome
     }
+    /// Injects faults until `events` events have passed, then heals the cluster, and runs the final checks.
     pub(super) fn play(mut self, events: u64) -> Outcome {
         while self.events < events {
             self.tick();
@@ -352,6 +361,7 @@ impl World {
         }
     }
 
+    /// Schedules an event.
     pub(super) fn plan(&mut self, at: u64, event: Event) {
         self.serial += 1;
         self.queue.push(Reverse(Planned { at, serial: self.serial, event }));
@@ -361,6 +371,7 @@ impl World {
         let at = self.after_us(us);
         self.plan(at, event);
     }
+    /// Draws a time up to `max` microseconds from now.
     pub(super) fn after_us(&mut self, max: u64) -> u64 {
         self.now + 1000 * (1 + self.prng.below(max.max(1)))
     }
@@ -384,7 +395,8 @@ impl World {
         self.groups.as_ref().map_or(&self.members.catalog, |groups| &groups.catalog).clone()
     }
 
-    /// From now on nobody resumes or cancels what is unfinished. Call it while no operator runs a command.
+    /// Stops the simulated operators, so that nobody resumes or cancels an unfinished change. Call it while
+    /// no operator runs a command.
     pub(super) fn dismiss_operators(&mut self) {
         self.queue.retain(|planned| !matches!(planned.0.event, Event::Operator { .. }));
     }
@@ -599,7 +611,7 @@ impl World {
             return self.retire(node);
         }
         self.check_rolled_back(node);
-        self.grant(node);
+        self.handle_io_requests(node);
         self.take_output(node);
         self.checks.turn(&mut self.nodes[node], self.events, &mut self.coverage);
         self.note(node);
@@ -609,9 +621,9 @@ impl World {
             return self.plan_within(100, Event::GoOn { node, run_id });
         }
         let Some(due) = running.deadline() else { return };
-        let in_vain = turn.was_idle && due <= running.driver.now;
+        let woke_for_nothing = turn.was_idle && due <= running.driver.now;
         let outside = &mut self.outside[node];
-        outside.idle_wakes = if in_vain { outside.idle_wakes + 1 } else { 0 };
+        outside.idle_wakes = if woke_for_nothing { outside.idle_wakes + 1 } else { 0 };
         check_no_busy_waiting(outside.idle_wakes, node, || running.due_agents());
         self.wake(node, self.nodes[node].world_time(due).max(self.now + 1000));
     }
@@ -696,10 +708,10 @@ impl World {
         loop {
             self.tick();
             let live = self.live();
-            let passed = self.now - begun;
+            let elapsed = self.now - begun;
             let has_quorum = self.swarm.members.map(|_| self.has_quorum_of_members());
             if !has_quorum.unwrap_or_else(|| self.swarm.quorum() <= live.len()) || self.checks.lenient {
-                if WATCHED < passed {
+                if WATCHED < elapsed {
                     return false;
                 }
                 continue;
@@ -729,15 +741,17 @@ impl World {
                 Phase::Rest if self.is_at_rest(&live) => return true,
                 _ => (),
             }
-            if HEALING_MAX / 2 < passed {
+            if HEALING_MAX / 2 < elapsed {
                 self.stop_outdated_attackers();
             }
-            if HEALING_MAX < passed {
+            if HEALING_MAX < elapsed {
                 self.stuck(behind.copied());
             }
         }
     }
 
+    /// Whether the cluster has converged: the live nodes have the newest catalog and equal states, their
+    /// disks are within bounds, and no tampered connection is open.
     fn is_at_rest(&self, live: &[usize]) -> bool {
         let is_current = |node: &usize| {
             let version = self.nodes[*node]
@@ -754,6 +768,7 @@ impl World {
             && self.excess_on_disk(live).is_none()
     }
 
+    /// Ends all faults.
     pub(super) fn calm(&mut self) {
         self.swarm.heal();
         self.common.driver_options.accept_fails = 0;
@@ -792,6 +807,8 @@ impl World {
         self.nodes.iter().map(standing).collect::<Vec<_>>().join("\n")
     }
 
+    /// Fails the run because healing takes too long, with the most specific reason. `behind` is a node that
+    /// has acknowledged no write since the faults.
     fn stuck(&self, behind: Option<usize>) -> ! {
         self.check_finished();
         let nodes = self.standing();
@@ -812,7 +829,8 @@ impl World {
         fail(PROGRESS, format_args!("{missing}\n{nodes}"))
     }
 
-    /// Checks the clients' history and computes the run's statistics.
+    /// Checks the clients' history and computes the run's statistics. `waiting` means that the cluster ended
+    /// without a quorum.
     fn close(mut self, waiting: bool) -> Outcome {
         for index in 0..self.clients.len() {
             self.account.lose(&mut self.clients[index], self.now);

@@ -58,8 +58,8 @@ impl fmt::Display for Literal {
             Literal::Text(text) => write!(f, "{text:?}"),
             Literal::Fields(fields) => {
                 f.write_str("{")?;
-                for (place, (name, value)) in fields.iter().enumerate() {
-                    let comma = if place == 0 { "" } else { ", " };
+                for (index, (name, value)) in fields.iter().enumerate() {
+                    let comma = if index == 0 { "" } else { ", " };
                     write!(f, "{comma}{name}: {value}")?;
                 }
                 f.write_str("}")
@@ -194,8 +194,8 @@ impl History {
     /// The operations of each key, as indices into `operations`.
     pub(crate) fn by_key(&self) -> Vec<Vec<u32>> {
         let mut parts = vec![Vec::new(); self.keys.len()];
-        for (place, operation) in self.operations.iter().enumerate() {
-            parts[operation.key as usize].push(place as u32);
+        for (index, operation) in self.operations.iter().enumerate() {
+            parts[operation.key as usize].push(index as u32);
         }
         parts
     }
@@ -273,6 +273,7 @@ pub struct Builder {
     /// Operations that turned out to have had no effect.
     dropped: Vec<u32>,
     events: u64,
+    /// Whether the events have times. The first event decides.
     timed: Option<bool>,
 }
 
@@ -285,12 +286,12 @@ impl Builder {
     /// Records the start of an operation.
     pub fn invoke(&mut self, invocation: Invocation<'_>) -> Result<(), InvalidEvent> {
         let client = invocation.client;
-        if let Some(place) = self.pending.get(&client) {
-            let line = self.history.operations[*place as usize].line;
+        if let Some(index) = self.pending.get(&client) {
+            let line = self.history.operations[*index as usize].line;
             return Err(InvalidEvent::Busy { client, line });
         }
-        let place = self.open(invocation)?;
-        self.pending.insert(client, place);
+        let index = self.open(invocation)?;
+        self.pending.insert(client, index);
         Ok(())
     }
 
@@ -303,13 +304,13 @@ impl Builder {
         time: Option<u64>,
     ) -> Result<(), InvalidEvent> {
         let end = self.clock(time)?;
-        let place = self.pending.remove(&client).ok_or(InvalidEvent::Idle { client })?;
-        self.close(place, outcome, result, end)
+        let index = self.pending.remove(&client).ok_or(InvalidEvent::Idle { client })?;
+        self.close(index, outcome, result, end)
     }
 
     /// Returns the client's pending operation.
     pub fn asked(&self, client: u64) -> Option<&Operation> {
-        self.pending.get(&client).map(|place| &self.history.operations[*place as usize])
+        self.pending.get(&client).map(|index| &self.history.operations[*index as usize])
     }
 
     /// Records a whole operation.
@@ -320,8 +321,8 @@ impl Builder {
         result: Option<Literal>,
         end: u64,
     ) -> Result<(), InvalidEvent> {
-        let place = self.open(invocation)?;
-        self.close(place, outcome, result, end)
+        let index = self.open(invocation)?;
+        self.close(index, outcome, result, end)
     }
 
     /// Returns the history. Operations that are still pending have an unknown outcome.
@@ -329,10 +330,10 @@ impl Builder {
         self.dropped.sort_unstable();
         self.history.refused = self.dropped.len() as u64;
         let mut dropped = self.dropped.into_iter().peekable();
-        let mut place = 0;
+        let mut index = 0;
         self.history.operations.retain(|_| {
-            place += 1;
-            dropped.next_if_eq(&(place - 1)).is_none()
+            index += 1;
+            dropped.next_if_eq(&(index - 1)).is_none()
         });
         self.history
     }
@@ -347,7 +348,7 @@ impl Builder {
         }
         let start = self.clock(time)?;
         let key = self.key(key);
-        let place = self.history.operations.len() as u32;
+        let index = self.history.operations.len() as u32;
         self.history.operations.push(Operation {
             client,
             key,
@@ -358,19 +359,19 @@ impl Builder {
             end: None,
             line,
         });
-        Ok(place)
+        Ok(index)
     }
 
     fn close(
         &mut self,
-        place: u32,
+        index: u32,
         outcome: Outcome,
         result: Option<Literal>,
         end: u64,
     ) -> Result<(), InvalidEvent> {
-        let operation = &mut self.history.operations[place as usize];
+        let operation = &mut self.history.operations[index as usize];
         match outcome {
-            Outcome::Fail => self.dropped.push(place),
+            Outcome::Fail => self.dropped.push(index),
             Outcome::Unknown => {}
             Outcome::Ok if end < operation.start => {
                 return Err(InvalidEvent::Backwards { start: operation.start, end });
@@ -394,13 +395,13 @@ impl Builder {
     }
 
     fn key(&mut self, name: &str) -> u32 {
-        if let Some(place) = self.keys.get(name) {
-            return *place;
+        if let Some(index) = self.keys.get(name) {
+            return *index;
         }
-        let place = self.history.keys.len() as u32;
+        let index = self.history.keys.len() as u32;
         self.history.keys.push(name.into());
-        self.keys.insert(name.into(), place);
-        place
+        self.keys.insert(name.into(), index);
+        index
     }
 }
 
@@ -420,8 +421,8 @@ mod tests {
 
     #[test]
     fn every_verb_is_found_by_its_name() {
-        for (place, (verb, name, ..)) in Verb::ALL.into_iter().enumerate() {
-            assert_eq!((verb as usize, Verb::parse(name), verb.name()), (place, Some(verb), name));
+        for (index, (verb, name, ..)) in Verb::ALL.into_iter().enumerate() {
+            assert_eq!((verb as usize, Verb::parse(name), verb.name()), (index, Some(verb), name));
         }
     }
 

@@ -13,7 +13,9 @@ use hashbrown::HashTable;
 /// order of their starts.
 #[derive(Debug)]
 pub struct Taken {
+    /// One bit for each operation with an end.
     ended: Vec<u64>,
+    /// One bit for each operation without an end.
     open: Vec<u64>,
     /// The first word of `ended` with a zero bit. All earlier words are all ones.
     low: usize,
@@ -23,9 +25,9 @@ pub struct Taken {
     hash: u64,
 }
 
-/// The index of an operation among those of its kind.
+/// An operation's bit in [`Taken`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Place {
+pub enum BitIndex {
     /// The index among the operations that have an end time.
     Ended(u32),
     /// The index among the operations that have no end time.
@@ -46,19 +48,19 @@ impl Taken {
         Taken { ended: words(ended), open: words(open), low: 0, high: 0, hash: 0 }
     }
     /// Whether the operation is in the set.
-    pub fn has(&self, place: Place) -> bool {
+    pub fn has(&self, place: BitIndex) -> bool {
         let (words, bit) = match place {
-            Place::Ended(bit) => (&self.ended, bit),
-            Place::Open(bit) => (&self.open, bit),
+            BitIndex::Ended(bit) => (&self.ended, bit),
+            BitIndex::Open(bit) => (&self.open, bit),
         };
         words[bit as usize / 64] >> (bit % 64) & 1 == 1
     }
     /// Adds an operation.
-    pub fn take(&mut self, place: Place) -> Undo {
+    pub fn take(&mut self, place: BitIndex) -> Undo {
         assert!(!self.has(place), "{place:?} takes effect twice");
         let undo = Undo { low: self.low as u32, high: self.high as u32 };
         self.flip(place);
-        if let Place::Ended(bit) = place {
+        if let BitIndex::Ended(bit) = place {
             self.high = self.high.max(bit as usize / 64 + 1);
             while self.ended.get(self.low) == Some(&u64::MAX) {
                 self.low += 1;
@@ -67,21 +69,22 @@ impl Taken {
         undo
     }
     /// Removes the operation that was added last.
-    pub fn give_back(&mut self, place: Place, undo: Undo) {
+    pub fn give_back(&mut self, place: BitIndex, undo: Undo) {
         assert!(self.has(place), "{place:?} was not taken");
         self.flip(place);
         (self.low, self.high) = (undo.low as usize, undo.high as usize);
     }
 
-    fn flip(&mut self, place: Place) {
+    fn flip(&mut self, place: BitIndex) {
         let (words, bit, salt) = match place {
-            Place::Ended(bit) => (&mut self.ended, bit, 0),
-            Place::Open(bit) => (&mut self.open, bit, 1 << 32),
+            BitIndex::Ended(bit) => (&mut self.ended, bit, 0),
+            BitIndex::Open(bit) => (&mut self.open, bit, 1 << 32),
         };
         words[bit as usize / 64] ^= 1 << (bit % 64);
         self.hash ^= mix(u64::from(bit) | salt);
     }
 
+    /// The words of `ended` between the leading ones and the trailing zeros.
     fn window(&self) -> &[u64] {
         &self.ended[self.low.min(self.high)..self.high]
     }
@@ -90,9 +93,10 @@ impl Taken {
 /// The configurations visited, within a memory limit.
 #[derive(Debug)]
 pub struct Memo {
-    /// Consecutive records: hash, state and lengths, `low`, the window's words, and the words of the
-    /// operations without an end.
+    /// The configurations, one after another. Each has its hash, its state and the window's length, `low`,
+    /// the words of [`Taken::window`], and the words of the operations without an end.
     words: Vec<u64>,
+    /// The offset of each configuration in `words`, by its hash.
     places: HashTable<usize>,
     bytes_max: usize,
     forgotten: u64,
@@ -154,17 +158,17 @@ mod tests {
     fn a_configuration_is_new_once_whatever_the_order() {
         let (mut taken, mut memo) = (Taken::new(200, 3), Memo::new(1 << 20));
         assert!(memo.visit(&taken, State::ABSENT));
-        let first = taken.take(Place::Ended(0));
-        let second = taken.take(Place::Ended(130));
+        let first = taken.take(BitIndex::Ended(0));
+        let second = taken.take(BitIndex::Ended(130));
         assert!(memo.visit(&taken, State::ABSENT));
-        taken.give_back(Place::Ended(130), second);
+        taken.give_back(BitIndex::Ended(130), second);
         assert!(memo.visit(&taken, State::ABSENT));
-        taken.give_back(Place::Ended(0), first);
+        taken.give_back(BitIndex::Ended(0), first);
         assert!(!memo.visit(&taken, State::ABSENT), "all is given back");
-        taken.take(Place::Ended(130));
-        taken.take(Place::Ended(0));
+        taken.take(BitIndex::Ended(130));
+        taken.take(BitIndex::Ended(0));
         assert!(!memo.visit(&taken, State::ABSENT), "the same set in another order");
-        taken.take(Place::Open(0));
+        taken.take(BitIndex::Open(0));
         assert!(memo.visit(&taken, State::ABSENT));
     }
 
@@ -172,7 +176,7 @@ mod tests {
     fn what_is_taken_from_the_front_needs_no_words() {
         let mut taken = Taken::new(1 << 12, 0);
         for place in 0..1 << 12 {
-            taken.take(Place::Ended(place));
+            taken.take(BitIndex::Ended(place));
             assert!(taken.window().len() <= 1);
         }
     }
@@ -181,7 +185,7 @@ mod tests {
     fn memory_is_bounded() {
         let (mut taken, mut memo) = (Taken::new(1 << 16, 0), Memo::new(1 << 16));
         for place in 0..1 << 16 {
-            taken.take(Place::Ended(place));
+            taken.take(BitIndex::Ended(place));
             assert!(memo.visit(&taken, State::ABSENT));
             assert!(memo.words.capacity() * 8 <= 1 << 16);
         }

@@ -3,7 +3,7 @@
 //! A [`History`] is read by [`formats`] or written by a load generator's [`Recorder`]. [`check`] splits it by
 //! key, because linearizability is local (M. Herlihy and J. Wing, "Linearizability", 1990, theorem 1). It
 //! uses [`search`] to check each key against the sequential specification in `models`, and shrinks a
-//! violation to its core, which [`timeline`] draws.
+//! violation to its *core*, a minimal set of contradicting operations, which [`timeline`] draws.
 //!
 //! This module never reads a clock; the caller supplies [`Limits`].
 

@@ -158,7 +158,7 @@ impl Machine {
 
     /// Compiles an operation. `None` if it carries no information (a read with an unknown reply).
     pub(crate) fn compile(&mut self, operation: &Operation) -> Result<Option<Step>, InvalidOperation> {
-        let arg = |place: usize| &operation.args[place];
+        let arg = |index: usize| &operation.args[index];
         // An operation without an end got no reply, whatever the file says.
         let result = operation.result.as_ref().filter(|_| operation.end.is_some());
         let flag = || result.map(|r| flag(operation, r)).transpose();
@@ -307,11 +307,11 @@ mod tests {
     fn disagrees_at(model: Model, operations: &[Operation]) -> Option<usize> {
         let mut machine = Machine::new(model);
         let mut state = State::ABSENT;
-        for (place, operation) in operations.iter().enumerate() {
+        for (index, operation) in operations.iter().enumerate() {
             let step = machine.compile(operation).unwrap().expect("all have answers");
             match machine.step(state, &step) {
                 Some(next) => state = next,
-                None => return Some(place),
+                None => return Some(index),
             }
         }
         None
@@ -341,15 +341,15 @@ mod tests {
         ];
         assert_eq!(disagrees_at(Model::Any, &history), None);
         // Every reply matters: if one is falsified, the specification rejects exactly that operation.
-        for place in 0..history.len() - 1 {
+        for index in 0..history.len() - 1 {
             let mut forged = history.to_vec();
-            forged[place].result = match &forged[place].result {
+            forged[index].result = match &forged[index].result {
                 Some(Literal::Integer(flag @ (0 | 1))) => Some(Literal::Integer(1 - flag)),
                 Some(Literal::Integer(n)) => Some(Literal::Integer(n + 1)),
                 Some(Literal::Fields(_)) => Some(Literal::Nil),
                 _ => Some(Literal::text("never written")),
             };
-            assert_eq!(disagrees_at(Model::Any, &forged), Some(place));
+            assert_eq!(disagrees_at(Model::Any, &forged), Some(index));
         }
     }
 

@@ -88,8 +88,9 @@ impl Recorder {
     }
     /// Finishes the history and returns its number of operations. All writers must have been dropped.
     pub fn finish(self) -> io::Result<u64> {
-        let sink = Arc::into_inner(self.shared)
-            .ok_or_else(|| io::Error::other("a Pen is still in use: drop every Pen before calling finish"))?;
+        let sink = Arc::into_inner(self.shared).ok_or_else(|| {
+            io::Error::other("a HistoryWriter is still in use: drop every Pen before calling finish")
+        })?;
         let mut sink = sink.into_inner().unwrap_or_else(PoisonError::into_inner);
         sink.error.map_or(Ok(()), Err)?;
         sink.out.flush()?;
@@ -119,8 +120,8 @@ impl HistoryWriter {
         put(buffer, format_args!("{{\"client\":{},\"key\":", record.client));
         put_text(buffer, record.key);
         put(buffer, format_args!(",\"op\":\"{}\"", record.verb.name()));
-        for (place, arg) in record.args.iter().enumerate() {
-            buffer.extend_from_slice(if place == 0 { b",\"args\":[" } else { b"," });
+        for (index, arg) in record.args.iter().enumerate() {
+            buffer.extend_from_slice(if index == 0 { b",\"args\":[" } else { b"," });
             put_value(buffer, *arg);
         }
         if !record.args.is_empty() {
@@ -164,8 +165,8 @@ fn put_value(buffer: &mut Vec<u8>, wire_value: WireValue<'_>) {
         WireValue::Text(text) => put_text(buffer, text),
         WireValue::Fields(fields) => {
             buffer.push(b'{');
-            for (place, (name, value)) in fields.iter().enumerate() {
-                if place > 0 {
+            for (index, (name, value)) in fields.iter().enumerate() {
+                if index > 0 {
                     buffer.push(b',');
                 }
                 put_text(buffer, name);
@@ -306,7 +307,7 @@ mod tests {
         assert_eq!(recorder.finish().unwrap_err().kind(), io::ErrorKind::StorageFull);
         let recorder = Recorder::new(Full(9), None).unwrap();
         let writer = recorder.writer();
-        assert!(recorder.finish().unwrap_err().to_string().contains("a Pen is still in use"));
+        assert!(recorder.finish().unwrap_err().to_string().contains("a HistoryWriter is still in use"));
         drop(writer);
     }
 }

@@ -18,7 +18,7 @@
 //!    towards that value.
 //! 5. Each configuration (the operations that have taken effect, and the state) is explored once.
 
-use super::memo::{Memo, Place, Taken, Undo};
+use super::memo::{BitIndex, Memo, Taken, Undo};
 use super::models::{Machine, Step};
 use super::states::State;
 use std::sync::Arc;
@@ -126,17 +126,22 @@ struct Frame {
 
 /// The state of one search: the list, the linearized operations, and the visited configurations.
 struct Search {
+    /// The doubly linked list of starts and ends, as the neighbours of each node. Node 0 is the head.
     next: Vec<u32>,
     previous: Vec<u32>,
     /// For each node of the list after its head: the item, and whether it is its end.
     events: Vec<(u32, bool)>,
+    /// For each item, the list node of its start.
     start_node: Vec<u32>,
-    /// `NONE` for items without an end.
+    /// For each item, the list node of its end, or `NONE`.
     end_node: Vec<u32>,
-    places: Vec<Place>,
+    /// For each item, its bit in `taken`.
+    places: Vec<BitIndex>,
     /// For each item without an end: the previous such item with equal effect.
     twins: Vec<u32>,
+    /// For each item, whether it changes no state.
     pure: Vec<bool>,
+    /// The longest read, if rule 4 applies.
     goal: Option<Goal>,
     taken: Taken,
     memo: Memo,
@@ -144,7 +149,7 @@ struct Search {
     state: State,
     /// Items with an end that have not taken effect.
     left: usize,
-    /// The latest end at which the search was blocked.
+    /// The list node of the latest end at which the search was blocked.
     blocked: u32,
     steps: u64,
 }
@@ -160,7 +165,7 @@ impl Search {
         order.sort_unstable();
         let mut start_node = vec![NONE; items.len()];
         let mut end_node = vec![NONE; items.len()];
-        let mut places = vec![Place::Open(NONE); items.len()];
+        let mut places = vec![BitIndex::Open(NONE); items.len()];
         let (mut ended, mut open) = (Vec::new(), Vec::new());
         for (node, (_, is_end, item)) in (1..).zip(&order) {
             let place = *item as usize;
@@ -168,12 +173,12 @@ impl Search {
                 (true, _) => end_node[place] = node,
                 (false, Some(_)) => {
                     start_node[place] = node;
-                    places[place] = Place::Ended(ended.len() as u32);
+                    places[place] = BitIndex::Ended(ended.len() as u32);
                     ended.push(*item);
                 }
                 (false, None) => {
                     start_node[place] = node;
-                    places[place] = Place::Open(open.len() as u32);
+                    places[place] = BitIndex::Open(open.len() as u32);
                     open.push(*item);
                 }
             }
@@ -256,7 +261,7 @@ impl Search {
         }
     }
 
-    /// Reports the remaining steps. The search is over, so the result is ignored.
+    /// Reports the last steps to `limits`. The search is over, so the result is ignored.
     fn settle(&self, limits: &mut dyn Limits) {
         limits.go_on(self.steps % STEPS_BETWEEN, 1.0);
     }
@@ -297,8 +302,8 @@ impl Search {
                 return None;
             }
             if !self.pure[item as usize]
-                && self.is_turn(item)
-                && self.leads_on(machine, &items[item as usize].step)
+                && self.is_first_of_equals(item)
+                && self.extends_towards_goal(machine, &items[item as usize].step)
                 && let Some(after) = machine.step(self.state, &items[item as usize].step)
             {
                 // Rule 2.
@@ -313,13 +318,13 @@ impl Search {
     }
 
     /// Applies rule 3: whether the earlier operation with the same effect, if any, has been taken.
-    fn is_turn(&self, item: u32) -> bool {
+    fn is_first_of_equals(&self, item: u32) -> bool {
         let twin = self.twins[item as usize];
         twin == NONE || self.taken.has(self.places[twin as usize])
     }
 
     /// Applies rule 4: whether an append continues towards the longest text still to be read.
-    fn leads_on(&self, machine: &Machine, step: &Step) -> bool {
+    fn extends_towards_goal(&self, machine: &Machine, step: &Step) -> bool {
         match (&self.goal, step) {
             (Some(goal), Step::Append(piece, _)) if !self.taken.has(self.places[goal.item as usize]) => {
                 // An append to a hash is invalid, and the step will reject it.

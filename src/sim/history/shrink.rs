@@ -1,13 +1,13 @@
 //! Shrinks a non-linearizable key to its core: a minimal set of operations that is still not linearizable.
 //!
 //! Removing an operation may make a history fail for another reason (a read of a value whose write is gone).
-//! So the history is only *weakened*: every step keeps a linearizable history linearizable. A part that fails
-//! therefore proves that the whole fails.
+//! So the history is only *weakened*: every rule keeps a linearizable history linearizable. If the weakened
+//! *part* fails, that proves that the whole fails.
 //!
-//! 1. Operations that start after the end that no order passes are removed. Those in progress at that time
-//!    need not take effect.
+//! 1. Find the first end that no order gets past. Operations that start after it are removed. Those in
+//!    progress at that time need not take effect.
 //! 2. Operations that end before a late cut-off are replaced by the states that they can leave. Those in
-//!    progress at the cut-off need not take effect.
+//!    progress at the cut-off need not take effect. What remains is the *window*.
 //! 3. Reads are removed.
 //! 4. Writes are freed: they may take effect at any time or never.
 //!
@@ -58,7 +58,9 @@ struct Shrink<'a> {
     limits: &'a mut dyn Limits,
     /// The key's possible initial states. A part fails only if it fails from each.
     first: Vec<State>,
+    /// The start time of the window, once rule 2 has been applied.
     begins: Option<u64>,
+    /// The remaining steps for all searches.
     left: u64,
     minimal: bool,
 }
@@ -67,12 +69,13 @@ struct Shrink<'a> {
 #[derive(Clone, Debug)]
 struct Remnant {
     /// Its index in the history.
-    place: u32,
+    index: u32,
     item: Item,
     is_freed: bool,
 }
 
-/// Shrinks the items of a non-linearizable key. `blocked` is the item at which the search was blocked.
+/// Shrinks the items of a non-linearizable key. `places` has their indexes in the history, and `blocked` is
+/// the item at which the search was blocked.
 pub fn shrink(
     machine: &mut Machine,
     key: u32,
@@ -94,11 +97,11 @@ pub fn shrink(
     shrink.leave_out_reads(&mut rest);
     shrink.free_changes(&mut rest);
     let mut core: Vec<_> = rest.iter().filter(|r| !r.is_freed).collect();
-    core.arrange_by_key(|r| (r.item.start, r.place));
+    core.arrange_by_key(|r| (r.item.start, r.index));
     Counterexample {
         key,
-        core: core.iter().map(|r| r.place).collect(),
-        freed: rest.iter().filter(|r| r.is_freed).map(|r| r.place).collect(),
+        core: core.iter().map(|r| r.index).collect(),
+        freed: rest.iter().filter(|r| r.is_freed).map(|r| r.index).collect(),
         before: shrink
             .first
             .iter()
@@ -113,14 +116,14 @@ pub fn shrink(
 /// Applies rule 1 at the time `until`.
 fn cut(places: &[u32], items: &[Item], until: u64) -> Vec<Remnant> {
     let all = places.iter().zip(items).filter(|(_, item)| item.start <= until);
-    let rest = all.map(|(place, item)| Remnant { place: *place, item: item.clone(), is_freed: false });
-    rest.filter_map(|remnant| unless(remnant, |end| end > until)).collect()
+    let rest = all.map(|(index, item)| Remnant { index: *index, item: item.clone(), is_freed: false });
+    rest.filter_map(|remnant| drop_end_if(remnant, |end| end > until)).collect()
 }
 
-/// Removes the operation's end if it satisfies `such`, so that the operation need not take effect. Returns
-/// `None` for a read without an end, which carries no information.
-fn unless(mut remnant: Remnant, such: impl Fn(u64) -> bool) -> Option<Remnant> {
-    remnant.item.end = remnant.item.end.filter(|end| !such(*end));
+/// Removes the operation's end if it satisfies `condition`, so that the operation need not take effect.
+/// Returns `None` for a read without an end, which carries no information.
+fn drop_end_if(mut remnant: Remnant, condition: impl Fn(u64) -> bool) -> Option<Remnant> {
+    remnant.item.end = remnant.item.end.filter(|end| !condition(*end));
     (remnant.item.end.is_some() || !remnant.item.step.is_pure()).then_some(remnant)
 }
 
@@ -142,8 +145,9 @@ impl Shrink<'_> {
         })
     }
 
-    /// Applies rule 1. Through its own rule 4, the search may have been blocked early because of a later
-    /// reply. In that case, this finds the first end at which the part fails.
+    /// Applies rule 1, and returns the part and its end time. The search's own rule 4 looks ahead to a later
+    /// read, so the search may have been blocked too early. In that case, this finds the first end at which
+    /// the part fails.
     fn cut_short(&mut self, places: &[u32], items: &[Item], blocked: u32) -> (Vec<Remnant>, u64) {
         let until = items[blocked as usize].end.expect("only an end can be in the way");
         let rest = cut(places, items, until);
@@ -153,7 +157,8 @@ impl Shrink<'_> {
         let mut ends: Vec<u64> =
             items.iter().filter_map(|item| item.end).filter(|end| *end > until).collect();
         ends.arrange();
-        // With more ends there are fewer orders, so those that fail come last.
+        // A later end adds constraints, so the ends at which the part fails come last, and a binary search
+        // works.
         let first = ends.partition_point(|end| !self.fails(&cut(places, items, *end)));
         let until = ends.get(first).or(ends.last()).map_or(until, |end| *end);
         (cut(places, items, until), until)
@@ -177,11 +182,11 @@ impl Shrink<'_> {
     fn begin_late(&mut self, rest: &mut Vec<Remnant>) {
         let mut moments: Vec<u64> = rest.iter().filter_map(|r| r.item.end).collect();
         moments.arrange();
-        // The last end is the one that no order passes.
+        // Start with the second-last end, because the last is the one that no order gets past.
         for back in (0..WINDOWS_MAX).map(|attempt| 1 << attempt) {
             let Some(moment) = moments.len().checked_sub(back + 1).map(|at| moments[at]) else { return };
             let before = rest.iter().filter(|r| r.item.start <= moment).cloned();
-            let before = before.filter_map(|r| Some(unless(r, |end| end > moment)?.item));
+            let before = before.filter_map(|r| Some(drop_end_if(r, |end| end > moment)?.item));
             let before: Vec<Item> = before.collect();
             let states = self.within(before.len(), STATES_STEPS, |machine, budget| {
                 last_states(machine, &before, State::ABSENT, STATES_MAX, budget)
@@ -234,9 +239,9 @@ impl Shrink<'_> {
                 weaker(&mut attempt);
                 let others = fixed.iter().chain(&kept).chain(&tail);
                 let part: Vec<Remnant> = others.chain(&attempt).cloned().collect();
-                let goes = self.left > 0 && self.fails(&part);
+                let still_fails = self.left > 0 && self.fails(&part);
                 self.minimal &= self.left > 0;
-                if goes {
+                if still_fails {
                     fixed.append(&mut attempt)
                 } else {
                     kept.append(&mut ahead)
@@ -255,5 +260,5 @@ impl Shrink<'_> {
 fn after(remnant: &Remnant, moment: u64) -> Option<Remnant> {
     let is_over = remnant.item.end.is_some_and(|end| end <= moment);
     let was_begun = remnant.item.start <= moment;
-    if is_over { None } else { unless(remnant.clone(), |_| was_begun) }
+    if is_over { None } else { drop_end_if(remnant.clone(), |_| was_begun) }
 }

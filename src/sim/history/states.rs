@@ -41,10 +41,11 @@ enum Node {
 
 #[derive(Clone, Debug)]
 struct Rope {
-    /// A text that comes before the piece.
+    /// The state whose text comes before `piece`, if any.
     before: Option<State>,
     piece: Arc<str>,
     length: u64,
+    /// A polynomial hash of the whole text.
     print: u64,
 }
 
@@ -52,6 +53,7 @@ struct Rope {
 #[derive(Debug)]
 pub struct States {
     nodes: Vec<Node>,
+    /// The index of each node, by its fingerprint.
     places: HashTable<u32>,
     fields: Table<Arc<str>, Field>,
     names: Vec<Arc<str>>,
@@ -173,7 +175,7 @@ impl States {
     pub(crate) fn field_of(&self, state: State, field: Field) -> Option<State> {
         let fields = self.fields_of(state)?;
         let found = fields.binary_search_by_key(&field, |pair| pair.0);
-        Some(found.map_or(State::ABSENT, |place| fields[place].1))
+        Some(found.map_or(State::ABSENT, |index| fields[index].1))
     }
 
     /// The hash with the field set to `value`. An absent value removes the field. `None` if the state is not
@@ -181,10 +183,10 @@ impl States {
     pub(crate) fn with_field(&mut self, state: State, field: Field, value: State) -> Option<State> {
         let mut fields = self.fields_of(state)?.to_vec();
         match (fields.binary_search_by_key(&field, |pair| pair.0), value) {
-            (Ok(place), State::ABSENT) => drop(fields.remove(place)),
+            (Ok(index), State::ABSENT) => drop(fields.remove(index)),
             (Err(_), State::ABSENT) => {}
-            (Ok(place), value) => fields[place].1 = value,
-            (Err(place), value) => fields.insert(place, (field, value)),
+            (Ok(index), value) => fields[index].1 = value,
+            (Err(index), value) => fields.insert(index, (field, value)),
         }
         let empty = fields.is_empty();
         Some(if empty { State::ABSENT } else { self.intern(Node::Fields(fields.into())) })
@@ -256,16 +258,16 @@ impl States {
 
     fn intern(&mut self, node: Node) -> State {
         let hash = fingerprint(&node);
-        let found = self.places.find(hash, |place| self.same(&self.nodes[*place as usize], &node));
-        if let Some(place) = found {
-            return State(*place);
+        let found = self.places.find(hash, |index| self.same(&self.nodes[*index as usize], &node));
+        if let Some(index) = found {
+            return State(*index);
         }
-        let place = u32::try_from(self.nodes.len()).expect("the memory limit comes before 2^32 states");
+        let index = u32::try_from(self.nodes.len()).expect("the memory limit comes before 2^32 states");
         self.bytes += size_of::<Node>() + 5 + weight(&node);
         self.nodes.push(node);
         let nodes = &self.nodes;
-        self.places.insert_unique(hash, place, |place| fingerprint(&nodes[*place as usize]));
-        State(place)
+        self.places.insert_unique(hash, index, |index| fingerprint(&nodes[*index as usize]));
+        State(index)
     }
 
     fn same(&self, one: &Node, other: &Node) -> bool {
@@ -316,6 +318,7 @@ fn fingerprint(node: &Node) -> u64 {
     }
 }
 
+/// The bytes that a node owns on the heap.
 fn weight(node: &Node) -> usize {
     match node {
         Node::Absent | Node::Integer(_) => 0,

@@ -1,5 +1,5 @@
 //! Renders the counterexamples of a history as a self-contained HTML page, with a row per client and a bar
-//! per operation.
+//! per operation. A counterexample's *core* is its minimal set of contradicting operations.
 //!
 //! Events are evenly spaced in their order, because only order matters for linearizability. The times appear
 //! in the bars' titles.

@@ -133,10 +133,10 @@ pub(super) fn compile(
     machine: &mut Machine,
 ) -> Result<(Vec<u32>, Vec<Item>), InvalidOperation> {
     let (mut places, mut items) = (Vec::with_capacity(part.len()), Vec::with_capacity(part.len()));
-    for place in part {
-        let operation = &history.operations[*place as usize];
+    for index in part {
+        let operation = &history.operations[*index as usize];
         if let Some(step) = machine.compile(operation)? {
-            places.push(*place);
+            places.push(*index);
             items.push(Item { step, start: operation.start, end: operation.end });
         }
     }

@@ -6,6 +6,7 @@ use quorate_core::wire::paxos::{Ballot, Note};
 /// All promises and acceptances that have ever become durable on one disk. Compaction does not remove them.
 #[derive(Default)]
 pub(crate) struct AcceptorHistory {
+    /// The highest promise that covers all slots.
     pub(crate) promised: Ballot,
     /// By slot, including the promises that acceptances imply.
     pub(crate) promises: SortedMap<Slot, Ballot>,

@@ -1,5 +1,8 @@
-//! A simulated disk with one stream of records, and snapshots. Writes finish in any order, but the disk
-//! reports only a rising durability watermark.
+//! The model disk of simulator level 1, with one stream of records, and snapshots. Each record has a
+//! *ticket*, its running number. Writes finish in any order, but the disk reports only the *watermark*: the
+//! ticket up to which all records are durable.
+//!
+//! A *marker* is the record with which a witness, a voter without data, replaces its entries up to a slot.
 
 use super::acceptor_history::AcceptorHistory;
 use super::ranges;
@@ -14,6 +17,7 @@ use std::collections::VecDeque;
 
 /// The records that were submitted in one turn.
 struct Write {
+    /// The ticket of the last record, which identifies the write.
     last: Ticket,
     records: Vec<Record>,
     is_done: bool,
@@ -57,20 +61,21 @@ fn compaction_of(record: &Record) -> Option<(Slot, bool)> {
 }
 
 /// Drops the entries at or below `slot`, or all entries if `reset` is set.
-fn raise<T>(log: &mut SortedMap<Slot, T>, slot: Slot, reset: bool) {
+fn drop_compacted<T>(log: &mut SortedMap<Slot, T>, slot: Slot, reset: bool) {
     *log = if reset { SortedMap::new() } else { log.split_off(&slot.next()) };
 }
 
 /// A node's durable state and its pending writes.
 #[derive(Default)]
 pub(crate) struct Disk {
+    /// The durable records, in the order of writing.
     stored: Vec<Record>,
-    /// Invariant: tickets rise.
+    /// The writes above the watermark. Invariant: tickets rise.
     writes: VecDeque<Write>,
     /// The log as a fetch sees it, unfinished writes included.
     seen: SortedMap<Slot, Entry>,
     /// The log as a restart would see it. Only the terms are needed.
-    held: SortedMap<Slot, Term>,
+    durable_terms: SortedMap<Slot, Term>,
     /// A witness's newest durable marker.
     marker: Slot,
     /// A PBFT replica's durable votes by slot: view, digest, and whether it prepared.
@@ -81,8 +86,9 @@ pub(crate) struct Disk {
     view: View,
     /// The newest durable term and vote.
     vote: (Term, Option<NodeId>),
-    /// Oldest first. The newest two are kept, and an older one as long as its chunks are requested. Otherwise
-    /// a follower would never catch up if a transfer took longer than making two snapshots.
+    /// The snapshots, oldest first. The newest two are kept, and an older one as long as its chunks are
+    /// requested. Otherwise a follower would never catch up if a transfer took longer than making two
+    /// snapshots.
     snapshots: VecDeque<Snapshot>,
     /// The slot of the snapshot that was requested since the newest one was added.
     wanted: Option<Slot>,
@@ -107,7 +113,7 @@ impl Disk {
                     self.seen.insert(entry.slot, entry.clone());
                 }
                 Record::Compaction { slot, reset, .. } | Record::Marker { slot, reset, .. } => {
-                    raise(&mut self.seen, *slot, *reset)
+                    drop_compacted(&mut self.seen, *slot, *reset)
                 }
                 _ => make_readable(&mut self.seen, record),
             }
@@ -140,7 +146,7 @@ impl Disk {
     /// these.
     pub(crate) fn live_slots(&self) -> usize {
         let compacted = self.stored.iter().rev().find_map(compaction_of).map(|(slot, _)| slot);
-        self.held.len() + self.values.range(compacted.unwrap_or_default().next()..).count()
+        self.durable_terms.len() + self.values.range(compacted.unwrap_or_default().next()..).count()
     }
 
     /// Finishes all pending writes.
@@ -161,8 +167,8 @@ impl Disk {
         let mut seen = SortedMap::new();
         for record in &self.stored {
             match record {
-                Record::Entry { entry, .. } if self.held.get(&entry.slot) != Some(&entry.term) => (),
-                Record::Compaction { slot, reset, .. } => raise(&mut seen, *slot, *reset),
+                Record::Entry { entry, .. } if self.durable_terms.get(&entry.slot) != Some(&entry.term) => (),
+                Record::Compaction { slot, reset, .. } => drop_compacted(&mut seen, *slot, *reset),
                 _ => make_readable(&mut seen, record),
             }
         }
@@ -200,13 +206,14 @@ impl Disk {
 
     /// Like `holds`, but a marker does not count.
     pub(crate) fn has_content(&self, slot: Slot, term: Term) -> bool {
-        self.held.get(&slot) == Some(&term) || self.snapshots.back().is_some_and(|s| slot <= s.id.slot)
+        self.durable_terms.get(&slot) == Some(&term)
+            || self.snapshots.back().is_some_and(|s| slot <= s.id.slot)
     }
 
     /// Whether a restart would have any entry at `slot`.
     pub fn holds_some(&self, slot: Slot) -> bool {
         let covered = self.snapshots.back().map_or(self.marker, |s| s.id.slot);
-        slot <= covered || self.held.contains_key(&slot)
+        slot <= covered || self.durable_terms.contains_key(&slot)
     }
 
     /// The term and vote that a restart would have.
@@ -290,6 +297,7 @@ impl Disk {
         said.filter(move |said| said.2 == prepared).map(|(view, digest, _)| (*view, *digest))
     }
 
+    /// Records a durable PBFT vote.
     fn say(&mut self, view: View, vote: Vote, prepared: bool) {
         self.said.entry(vote.slot).or_default().insert((view, vote.digest, prepared));
     }
@@ -321,19 +329,20 @@ impl Disk {
         }
     }
 
+    /// Makes a record durable.
     fn keep(&mut self, record: Record) {
         match &record {
             Record::Catalog { .. } | Record::Drop { .. } => unreachable!("it belongs to the shard"),
             Record::Vote { term, vote, .. } => self.vote = (*term, *vote),
             Record::Pbft { note, .. } => self.keep_note(note),
             Record::Entry { entry, .. } => {
-                self.held.split_off(&entry.slot);
-                self.held.insert(entry.slot, entry.term);
+                self.durable_terms.split_off(&entry.slot);
+                self.durable_terms.insert(entry.slot, entry.term);
             }
-            Record::Compaction { slot, reset, .. } => raise(&mut self.held, *slot, *reset),
+            Record::Compaction { slot, reset, .. } => drop_compacted(&mut self.durable_terms, *slot, *reset),
             Record::Marker { slot, reset, .. } => {
                 self.marker = *slot;
-                raise(&mut self.held, *slot, *reset);
+                drop_compacted(&mut self.durable_terms, *slot, *reset);
             }
             _ => {
                 if let Record::Paxos { note, .. } = &record {

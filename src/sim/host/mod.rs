@@ -1,4 +1,5 @@
-//! A simulated node with one group: the real shard with a real core, and a `Replica` for its disk and store.
+//! A node for simulator level 1, with one group: the real shard with a real protocol core, and a `Replica`
+//! that models its disk and store.
 
 pub(crate) mod acceptor_history;
 pub(crate) mod disk;
@@ -39,7 +40,7 @@ pub struct Common {
     pub route: route::Options,
     /// The shard's options for reads.
     pub reads: reads::Options,
-    /// The shard's guard settings.
+    /// The limits that a group's leader enforces.
     pub guards: group::Guards,
 }
 
@@ -69,7 +70,8 @@ impl Common {
         Quorum::new(self.nodes, faulty).expect("the group tolerates so many faults")
     }
 
-    /// The settings from which the registry builds a core.
+    /// The settings from which the registry builds a core. `leader_offset` is the index of the member that
+    /// should lead.
     pub(crate) fn settings(&self, leader_offset: Option<usize>) -> registry::Settings {
         let pbft = &self.pbft;
         let sizes = pbft::Sizes {
@@ -282,7 +284,7 @@ pub(crate) fn bare_membership(nodes: usize) -> Membership {
     Membership { members: members(nodes).iter().map(Member::bare).collect(), ..Membership::default() }
 }
 
-/// A shard that hosts no group yet.
+/// A shard that hosts no group yet. `lane` is the id of its front end, and `boot` the node's incarnation.
 pub(crate) fn empty_shard(index: usize, lane: u8, boot: u64, common: &Common) -> Shard<Engine> {
     Shard::new(shard::Options {
         me: NodeId(index as u8 + 1),

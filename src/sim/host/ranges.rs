@@ -1,6 +1,7 @@
-//! Simulates state transfer by ranges. A state's bytes are cut into small ranges. Its manifest lists their
-//! digests, and the digest of the state is that of the manifest. Verification and the recovery from a forged
-//! response follow the real transfer (`keyspace::transfer`).
+//! Simulates the state transfer of Byzantine-tolerant groups. A state's bytes are cut into small *ranges*.
+//! Its *manifest* lists their digests, and the digest of the state, which a quorum has certified, is that of
+//! the manifest. Verification and the recovery from a forged response follow the real transfer
+//! (`keyspace::transfer`).
 
 use super::disk::Snapshot;
 use crate::machine::Machine;
@@ -54,13 +55,16 @@ pub(crate) enum ChunkResult {
 /// A certified state that is being received.
 #[derive(Default)]
 pub struct IncomingState {
+    /// The snapshot that is being received, and its certified digest.
     of: Option<(SnapshotId, Digest)>,
-    /// The partial response, and the request that it answers.
-    coming: Vec<u8>,
+    /// The part of the current response that has arrived.
+    response: Vec<u8>,
+    /// The numbers of the ranges that this response answers. Empty for the manifest.
     question: Body,
-    /// The range digests once they are verified, and the ranges received so far.
+    /// The range digests, once they are verified.
     manifest: Option<Vec<Digest>>,
-    come: SortedMap<u32, Bytes>,
+    /// The verified ranges so far, by number.
+    received: SortedMap<u32, Bytes>,
 }
 
 impl IncomingState {
@@ -80,24 +84,25 @@ impl IncomingState {
             return self.next();
         }
         if offset == 0 {
-            self.coming.clear();
+            self.response.clear();
             self.question = certified.ranges.clone();
         }
-        if self.question != certified.ranges || self.coming.len() as u64 != offset {
+        if self.question != certified.ranges || self.response.len() as u64 != offset {
             return ChunkResult::Nothing;
         }
-        self.coming.extend_from_slice(body);
-        if (self.coming.len() as u64) < total {
+        self.response.extend_from_slice(body);
+        if (self.response.len() as u64) < total {
             return ChunkResult::Nothing;
         }
-        let whole = std::mem::take(&mut self.coming);
+        let whole = std::mem::take(&mut self.response);
         let fits = match certified.ranges.is_empty() {
             true => self.take_manifest(&whole, certified.digest, own),
-            false => self.ranged(&whole),
+            false => self.take_ranges(&whole),
         };
         if fits { self.next() } else { ChunkResult::Poisoned }
     }
 
+    /// Verifies the manifest, and reuses the matching ranges of `own`. Returns false if it is forged.
     fn take_manifest(&mut self, whole: &[u8], digest: Digest, own: &[u8]) -> bool {
         let (digests, left) = whole.as_chunks::<32>();
         if Digest::of(whole) != digest || !left.is_empty() {
@@ -106,14 +111,15 @@ impl IncomingState {
         let digests: Vec<Digest> = digests.iter().copied().map(Digest).collect();
         for (number, range) in ranges(own).enumerate() {
             if digests.get(number) == Some(&Digest::of(range)) {
-                self.come.insert(number as u32, Bytes::copy_from_slice(range));
+                self.received.insert(number as u32, Bytes::copy_from_slice(range));
             }
         }
         self.manifest = Some(digests);
         true
     }
 
-    fn ranged(&mut self, whole: &[u8]) -> bool {
+    /// Verifies and stores the ranges of a response. Returns false if it is forged.
+    fn take_ranges(&mut self, whole: &[u8]) -> bool {
         let Some(manifest) = &self.manifest else { return false };
         let (numbers, _) = self.question.bytes().as_chunks::<4>();
         let mut rest = whole;
@@ -125,20 +131,21 @@ impl IncomingState {
             if manifest.get(number as usize) != Some(&Digest::of(range)) {
                 return false;
             }
-            self.come.insert(number, Bytes::copy_from_slice(range));
+            self.received.insert(number, Bytes::copy_from_slice(range));
             rest = behind;
         }
         rest.is_empty()
     }
 
+    /// Asks for the next missing ranges, or returns the complete state.
     fn next(&mut self) -> ChunkResult {
         let Some(manifest) = &self.manifest else { return ChunkResult::Nothing };
-        let missing = (0..manifest.len() as u32).filter(|number| !self.come.contains_key(number));
+        let missing = (0..manifest.len() as u32).filter(|number| !self.received.contains_key(number));
         let wanted: Vec<u8> = missing.take(REQUEST_RANGES_MAX).flat_map(u32::to_le_bytes).collect();
         if !wanted.is_empty() {
             return ChunkResult::Wanted(Body::new(wanted.into()));
         }
-        let bytes: Vec<u8> = self.come.values().flatten().copied().collect();
+        let bytes: Vec<u8> = self.received.values().flatten().copied().collect();
         let Some((id, _)) = self.of.take() else { return ChunkResult::Nothing };
         *self = IncomingState::default();
         // A chunk's metadata is not certified. The real transfer compares it with the state's header.

@@ -34,7 +34,8 @@ pub(crate) struct Replica {
     /// Decided, not yet applied.
     pub decided: VecDeque<Decided>,
     pub(crate) group: GroupId,
-    /// For a node that joined a running group: the base state and the members of its first epoch.
+    /// For a node that joined a running group: the checkpoint at which its first epoch began, and that
+    /// epoch's members.
     pub(crate) joined: Option<(Vote, Membership)>,
     /// The position of the member that should lead, in a run with several groups.
     pub(crate) leader_offset: Option<usize>,
@@ -43,7 +44,7 @@ pub(crate) struct Replica {
     shard: u8,
     /// The group's initial members.
     pub(crate) members: NodeSet,
-    /// The generation of its member id in a Raft group.
+    /// How many earlier members of its Raft group have had its position.
     pub(crate) generation: u32,
     /// Reads that wait for a slot to be applied: the request id and the slot.
     reads: Vec<(u64, Slot)>,
@@ -87,7 +88,8 @@ impl Replica {
         assert!(!self.is_up);
         self.is_up = true;
         self.machine = self.disk.snapshot().map_or_else(Machine::default, |s| Machine::load(&s.bytes));
-        // The simulator shrinks limits of PBFT that the registry's settings do not reach.
+        // Build a PBFT core directly, because the simulator shrinks limits that the registry's settings do
+        // not include.
         let core = match common.protocol {
             ProtocolName::Pbft => self.recover_pbft(common, now),
             _ => self.recover_registered(common, now, seed),
@@ -167,7 +169,7 @@ impl Replica {
     pub fn id(&self) -> NodeId {
         NodeId(self.index as u8 + 1)
     }
-    /// Returns the origin that identifies the node's front end in this incarnation.
+    /// Returns the origin (node, front end and incarnation) that labels this node's batches.
     pub fn origin(&self) -> Origin {
         Origin { node: self.id(), lane: self.shard, boot: self.incarnation }
     }

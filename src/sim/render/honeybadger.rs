@@ -4,7 +4,8 @@ use quorate_consensus::honeybadger;
 use quorate_core::base::Body;
 use quorate_core::wire::honeybadger::{Message, Note};
 
-/// Truncates a step, whose remainder is only erasure-coded shards and threshold shares.
+/// The most characters shown of a protocol step. The remainder is only erasure-coded shards and threshold
+/// shares.
 const STEP_CHARS_MAX: usize = 120;
 
 fn step_text(payload: &Body) -> String {

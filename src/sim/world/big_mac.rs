@@ -18,16 +18,16 @@ impl World {
     pub(super) fn send_big_mac(&mut self) {
         let (count, dice) = (self.nodes.len(), &mut self.dice.harm);
         self.big_macs += u64::from(self.big_macs == 0 || dice.chance(2, 3));
-        let (is_signed, convinced, recipients) =
+        let (is_signed, valid_for, recipients) =
             (dice.chance(1, 4), dice.below(1 << count), dice.below(1 << count));
         let (origin, sequence) = (Origin { node: CLIENT, lane: 0, boot: 1 }, self.big_macs);
         let body = Body::new(sequence.to_le_bytes().to_vec().into());
         let mut batch = Batch { origin, sequence, min_pending: sequence, body, ..Batch::default() };
-        let (keys, said) = (keys(CLIENT, count), signed_batch(GROUP_ONE, &batch));
+        let (keys, signed_bytes) = (keys(CLIENT, count), signed_batch(GROUP_ONE, &batch));
         let some = |set: u64| (0..count).filter(move |node| set >> node & 1 == 1);
-        let replicas: Vec<NodeId> = some(convinced).map(id_of).collect();
-        batch.macs = keys.authenticator(&replicas, &said);
-        batch.signature = if is_signed { keys.sign(&said) } else { Signature::NONE };
+        let replicas: Vec<NodeId> = some(valid_for).map(id_of).collect();
+        batch.macs = keys.authenticator(&replicas, &signed_bytes);
+        batch.signature = if is_signed { keys.sign(&signed_bytes) } else { Signature::NONE };
         self.groups[FIRST].checks.validity.asked(origin, batch.body.digest());
         for node in some(recipients) {
             if !self.nodes[node].is_up || self.nodes[node].is_paused {

@@ -1,6 +1,6 @@
 //! Routes messages through the adversary, which can delay or drop them and controls the Byzantine nodes.
 
-use super::group::{FIRST, Place};
+use super::group::{FIRST, ReplicaIndex};
 use super::node::{id_of, index_of};
 use super::{AttackOutcome, Event, World};
 use crate::adversary::{Adversary, MessageFate, Outbound};
@@ -27,16 +27,16 @@ impl World {
     }
 
     /// Iterates over the correct replicas of group 1.
-    pub(super) fn correct(&self) -> impl Iterator<Item = Place> + use<> {
+    pub(super) fn correct(&self) -> impl Iterator<Item = ReplicaIndex> + use<> {
         self.places(FIRST, !(self.groups[FIRST].corrupted.0 >> 1))
     }
 
-    pub(super) fn is_corrupted(&self, place: Place) -> bool {
+    pub(super) fn is_corrupted(&self, place: ReplicaIndex) -> bool {
         self.groups[place.group].corrupted.contains(id_of(place.node))
     }
 
     /// Records that a correct node reports a protocol violation. The accused node must be Byzantine.
-    pub(super) fn accuse(&mut self, place: Place, Fault { peer, kind, .. }: &Fault) {
+    pub(super) fn accuse(&mut self, place: ReplicaIndex, Fault { peer, kind, .. }: &Fault) {
         let is_byzantine = self.groups[place.group].corrupted.contains(*peer);
         hold!(ACCUSATION, is_byzantine, "node {} accuses {peer} of {kind:?}", place.node + 1);
         self.accused.insert(*peer);
@@ -44,7 +44,7 @@ impl World {
     }
 
     /// Sends a message, through the group's adversary if there is one.
-    pub(super) fn leave(&mut self, place: Place, to: NodeId, mut message: Message) {
+    pub(super) fn send_via_adversary(&mut self, place: ReplicaIndex, to: NodeId, mut message: Message) {
         randomize_awaited(&mut message);
         let (from, corrupted) = (id_of(place.node), self.groups[place.group].corrupted);
         let Some(mut adversary) = self.groups[place.group].adversary.take() else {

@@ -2,7 +2,7 @@
 //!
 //! The catalog is modelled by its version. The operator publishes a version at once, and each shard of each node learns it later.
 
-use super::group::{FIRST, Group, Place};
+use super::group::{FIRST, Group, ReplicaIndex};
 use super::node::id_of;
 use super::{Event, World};
 use crate::adversary::LeaderDelayer;
@@ -16,8 +16,9 @@ use quorate_catalog::shard_of;
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeSet, Prng};
 use std::time::Duration;
 
-/// The maximum number of groups at one time, and in a whole run.
+/// The maximum number of groups at one time.
 const LIVE_MAX: usize = 6;
+/// The maximum number of groups in a whole run.
 const GROUPS_MAX: usize = 24;
 /// Logs are short, so that a history outgrows the bound on the WAL although several groups share the events of a run.
 const SNAPSHOT_EVERY_MAX: u64 = 40;
@@ -36,6 +37,7 @@ pub struct Layout {
     pub lull_until: Instant,
     /// A shard learns a new catalog after up to this long.
     learn_us_max: u64,
+    /// The chance that a group is created. `drop` is that of a drop.
     create: u64,
     drop: u64,
     /// A group's clients become idle or busy.
@@ -107,7 +109,7 @@ impl World {
             members.insert(id_of(prng.below(nodes as u64) as usize));
         }
         let drawn = Swarm::draw(prng, &Options { protocol, nodes: Some(size), ..*options });
-        // These belong to the shard.
+        // These options belong to the shard, so all groups share them.
         let Common { route, reads, guards, .. } = self.swarm.common;
         let mut common = Common { route, reads, guards, ..drawn.common };
         // Native clients talk to group 1 only.
@@ -124,8 +126,8 @@ impl World {
         self.groups.push(group);
     }
 
-    /// Perhaps the operator creates or drops a group now, or clients change their pace.
-    pub(super) fn manage(&mut self) {
+    /// With the layout's chances, creates or drops a group, or changes the clients' pace.
+    pub(super) fn maybe_change_groups(&mut self) {
         let Some(layout) = &mut self.layout else { return };
         let [create, drop, toggle, lull] = [layout.create, layout.drop, layout.toggle, layout.lull]
             .map(|chance| layout.prng.chance(chance, 100_000));
@@ -184,12 +186,13 @@ impl World {
             let Some(at) = group.position(node) else { continue };
             let (id, is_up) = (group.id, group.replicas[at].is_up);
             if group.is_dropped_in(hosted.catalog) {
-                // A crash can fall between the catalog and the drop.
+                // A crash can fall between the catalog record and the drop record. The drop is then repeated
+                // at the start.
                 let is_repeated = is_start && hosted.wal.live.contains(&id);
                 if is_up || is_repeated {
                     hosted.shard.drop_group(id);
                     group.replicas[at].is_up = false;
-                    dropped.push(Place { group: id.0 as usize - 1, node, shard, at });
+                    dropped.push(ReplicaIndex { group: id.0 as usize - 1, node, shard, at });
                     group.checks.coverage.saw_times(Reached::DropRepeated, is_repeated.into());
                 }
             } else if !is_up {

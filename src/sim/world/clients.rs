@@ -1,6 +1,6 @@
 //! Generates client requests, applies decided entries and checks the replies.
 
-use super::group::{FIRST, Group, Place};
+use super::group::{FIRST, Group, ReplicaIndex};
 use super::node::id_of;
 use super::{Event, World};
 use crate::check::isolation;
@@ -19,7 +19,9 @@ const VALUE_BYTES: u64 = 16;
 /// The state of a node's front end during one incarnation.
 #[derive(Default)]
 pub struct FrontEnd {
+    /// The sequence number of the last write.
     sequence: u64,
+    /// The id of the last read.
     read: u64,
     /// The pending writes, each with the highest slot that clients had observed when it was sent.
     pub writes: BTreeMap<u64, Slot>,
@@ -50,7 +52,7 @@ impl World {
     }
 
     /// Sends a random client request, with the run's request probability.
-    pub(super) fn want(&mut self) {
+    pub(super) fn maybe_send_request(&mut self) {
         let dice = &mut self.dice.clients;
         if !dice.chance(self.swarm.request_per_mille, 1000) {
             return;
@@ -63,7 +65,7 @@ impl World {
         let Group { replicas, shard, is_busy, .. } = &self.groups[group];
         let at = dice.below(replicas.len() as u64) as usize;
         let is_read = dice.chance(self.swarm.reads_of_ten, 10);
-        let place = Place { group, node: replicas[at].index, shard: *shard, at };
+        let place = ReplicaIndex { group, node: replicas[at].index, shard: *shard, at };
         let is_quiescent = self.engine(place).is_some_and(ProtocolExt::is_quiescent);
         if *is_busy && self.send_request(place, is_read) && is_quiescent {
             self.saw(Reached::Woken);
@@ -71,7 +73,7 @@ impl World {
     }
 
     /// Sends a client request to a node. Returns false if the node cannot accept one now.
-    pub(super) fn send_request(&mut self, place: Place, is_read: bool) -> bool {
+    pub(super) fn send_request(&mut self, place: ReplicaIndex, is_read: bool) -> bool {
         let (node, group) = (&self.nodes[place.node], &self.groups[place.group]);
         let (hosted, id) = (&node.shards[place.shard], group.id);
         // A front end may route to a group that its shard has dropped.
@@ -106,7 +108,7 @@ impl World {
 
     /// Applies some decided entries and replies to clients. The store finishes the entries decided before its
     /// group was dropped.
-    pub(super) fn apply(&mut self, place: Place) {
+    pub(super) fn apply(&mut self, place: ReplicaIndex) {
         let count = 1 + self.dice.times.below(20) as usize;
         let effects = self.replica_mut(place).apply(count);
         let mut digests = Vec::new();
@@ -164,14 +166,14 @@ impl World {
     }
 
     /// Like a real store, fails the reads of a dropped group whose slot will never be applied.
-    pub(super) fn fail_abandoned_reads(&mut self, place: Place) {
+    pub(super) fn fail_abandoned_reads(&mut self, place: ReplicaIndex) {
         for id in self.replica_mut(place).abandon_reads() {
             self.answer(place, &Answer::ReadFailed { id, why: Failure::NoGroup });
         }
     }
 
     /// Reports the requested digests to the core, and starts the snapshots that it asked for.
-    fn digested(&mut self, place: Place, digests: Vec<(Slot, Digest, Option<Snapshot>)>) {
+    fn digested(&mut self, place: ReplicaIndex, digests: Vec<(Slot, Digest, Option<Snapshot>)>) {
         let (now, group) = (self.local(place.node), self.replica(place).group);
         for (slot, digest, keep) in digests {
             self.shard_mut(place).digested(now, Digested { group, slot, digest });
@@ -190,14 +192,14 @@ impl World {
     }
 
     /// Whether the store has applied as much as it may while a snapshot is being saved.
-    pub(super) fn waits_for_snapshot(&self, place: Place) -> bool {
+    pub(super) fn waits_for_snapshot(&self, place: ReplicaIndex) -> bool {
         let (store, applied) = (self.store(place), self.replica(place).machine.applied);
         let bytes = VALUE_BYTES * applied.0.saturating_sub(store.snapshot_at.0);
         store.is_snapshotting && self.groups[place.group].common.pbft.beside_snapshot_max() <= bytes
     }
 
     /// The store makes a snapshot, if one is due.
-    fn snapshot(&mut self, place: Place) {
+    fn snapshot(&mut self, place: ReplicaIndex) {
         let Group { id, replicas, stores, snapshot_every, .. } = &mut self.groups[place.group];
         let (machine, store) = (&replicas[place.at].machine, &mut stores[place.at]);
         if !store.is_snapshotting && store.snapshot_at.0 + *snapshot_every <= machine.applied.0 {
@@ -210,7 +212,7 @@ impl World {
     }
 
     /// Handles a failure that the shard reports directly, without the store.
-    pub(super) fn answer(&mut self, place: Place, answer: &Answer) {
+    pub(super) fn answer(&mut self, place: ReplicaIndex, answer: &Answer) {
         let (is_corrupted, origin) = (self.is_corrupted(place), self.replica(place).origin());
         let Group { id: group, stores, checks, .. } = &mut self.groups[place.group];
         let front_end = &mut stores[place.at].front_end;

@@ -8,8 +8,10 @@ use std::collections::BinaryHeap;
 /// Events ordered by time. The heap holds only indexes, because events are large and a heap moves its
 /// elements.
 pub struct EventQueue<T> {
+    /// The time, the serial number and the index in `plans` of each event.
     heap: BinaryHeap<Reverse<(Instant, u64, u32)>>,
     plans: Vec<Option<T>>,
+    /// The unused indexes of `plans`.
     free: Vec<u32>,
     serial: u64,
 }

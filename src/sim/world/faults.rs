@@ -113,6 +113,7 @@ impl World {
         self.settle_node(node);
     }
 
+    /// Draws how many times in a row a restarted node crashes again at once.
     fn draw_storm(&mut self) -> u64 {
         let dice = &mut self.dice.harm;
         let (is_storm, times) = (dice.chance(self.swarm.storm_of_ten, 10), 1 + dice.below(STORM_MAX));
@@ -213,6 +214,7 @@ impl World {
         self.watch_links();
     }
 
+    /// Tells both nodes that their link has reconnected, so that messages may be lost.
     pub(super) fn relink(&mut self, a: usize, b: usize) {
         // A node that has not joined yet has no links.
         if a != b && a.max(b) < self.nodes.len() {

@@ -21,8 +21,9 @@ pub struct Group {
     pub members: NodeSet,
     /// Slots between snapshots, unless the core decides.
     pub snapshot_every: u64,
-    /// The versions of the catalog that created and dropped it.
+    /// The version of the catalog that created it.
     pub created: u64,
+    /// The version of the catalog that dropped it, if any.
     pub dropped: Option<u64>,
     /// Whether its clients send requests now.
     pub is_busy: bool,
@@ -33,6 +34,7 @@ pub struct Group {
     pub stores: Vec<Store>,
     pub checks: Checks,
     pub adversary: Option<Box<dyn Adversary>>,
+    /// Its Byzantine members.
     pub corrupted: NodeSet,
     /// The group's effects from the turn that is ending.
     pub effects: Effects,
@@ -41,20 +43,23 @@ pub struct Group {
 /// What a node's store and front end keep for one group during one incarnation.
 #[derive(Default)]
 pub struct Store {
+    /// Whether an `Event::Apply` is scheduled.
     pub is_applying: bool,
     pub is_snapshotting: bool,
+    /// The slot of the newest snapshot that was begun.
     pub snapshot_at: Slot,
     /// The time at which the newest pending snapshot becomes durable. A later snapshot finishes after it.
     pub snapshots_until: Instant,
+    /// Whether the core was the leader after the last turn.
     pub leads: bool,
     /// The core's term, commit index and last slot after the last turn.
     pub standing: [u64; 3],
     pub front_end: FrontEnd,
 }
 
-/// The indexes of one replica.
+/// Locates one replica in the world, by the indexes of its group, node and shard.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct ReplicaIndex {
     pub group: usize,
     pub node: usize,
     pub shard: usize,
@@ -109,19 +114,23 @@ impl Group {
 
 impl World {
     /// A group's replica on a node, if the node is a member.
-    pub(super) fn place(&self, group: usize, node: usize) -> Option<Place> {
+    pub(super) fn place(&self, group: usize, node: usize) -> Option<ReplicaIndex> {
         let at = self.groups[group].position(node)?;
-        Some(Place { group, node, shard: self.groups[group].shard, at })
+        Some(ReplicaIndex { group, node, shard: self.groups[group].shard, at })
     }
     /// Like `place`, for one shard of the node.
-    pub(super) fn place_on(&self, group: usize, node: usize, shard: usize) -> Option<Place> {
+    pub(super) fn place_on(&self, group: usize, node: usize, shard: usize) -> Option<ReplicaIndex> {
         self.place(group, node).filter(|place| place.shard == shard)
     }
     /// The replicas of a group on these nodes, given as bits by index.
-    pub(super) fn places(&self, group: usize, nodes: u64) -> impl Iterator<Item = Place> + use<> {
+    pub(super) fn places(&self, group: usize, nodes: u64) -> impl Iterator<Item = ReplicaIndex> + use<> {
         let Group { members, shard, .. } = self.groups[group];
-        let all =
-            members.iter().enumerate().map(move |(at, id)| Place { group, node: index_of(id), shard, at });
+        let all = members.iter().enumerate().map(move |(at, id)| ReplicaIndex {
+            group,
+            node: index_of(id),
+            shard,
+            at,
+        });
         all.filter(move |place| nodes >> place.node & 1 == 1)
     }
     /// The groups of the newest catalog.
@@ -129,23 +138,23 @@ impl World {
         (0..self.groups.len()).filter(|group| self.groups[*group].dropped.is_none()).collect()
     }
 
-    pub(super) fn replica(&self, place: Place) -> &Replica {
+    pub(super) fn replica(&self, place: ReplicaIndex) -> &Replica {
         &self.groups[place.group].replicas[place.at]
     }
-    pub(super) fn replica_mut(&mut self, place: Place) -> &mut Replica {
+    pub(super) fn replica_mut(&mut self, place: ReplicaIndex) -> &mut Replica {
         &mut self.groups[place.group].replicas[place.at]
     }
-    pub(super) fn store(&self, place: Place) -> &Store {
+    pub(super) fn store(&self, place: ReplicaIndex) -> &Store {
         &self.groups[place.group].stores[place.at]
     }
-    pub(super) fn store_mut(&mut self, place: Place) -> &mut Store {
+    pub(super) fn store_mut(&mut self, place: ReplicaIndex) -> &mut Store {
         &mut self.groups[place.group].stores[place.at]
     }
-    pub(super) fn shard_mut(&mut self, place: Place) -> &mut Shard<Engine> {
+    pub(super) fn shard_mut(&mut self, place: ReplicaIndex) -> &mut Shard<Engine> {
         &mut self.nodes[place.node].shards[place.shard].shard
     }
     /// The core, if the shard hosts the group or did when the node crashed.
-    pub(super) fn engine(&self, place: Place) -> Option<&Engine> {
+    pub(super) fn engine(&self, place: ReplicaIndex) -> Option<&Engine> {
         let replica = self.nodes[place.node].shards[place.shard].shard.replica(self.groups[place.group].id);
         replica.map(|replica| &replica.engine)
     }

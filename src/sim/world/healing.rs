@@ -6,10 +6,10 @@
 //!    more.
 //!
 //! Each group is checked by its own members, so one group may wait on a side where another must make
-//! progress.
+//! progress. A `part` is a set of nodes, as a bit mask by node index.
 
 use super::World;
-use super::group::Place;
+use super::group::ReplicaIndex;
 use crate::check::progress::{self, Right};
 use crate::coverage::Reached;
 use quorate_consensus::{Engine, ProtocolExt};
@@ -128,7 +128,7 @@ impl World {
     }
 
     /// Runs until a write at one node takes effect.
-    pub(super) fn until_writes(&mut self, place: Place, part: u64) {
+    pub(super) fn until_writes(&mut self, place: ReplicaIndex, part: u64) {
         let before = (self.replica(place).incarnation, self.store(place).front_end.written);
         self.until(place.group, part, "a node's writes take no effect", |world| {
             let front_end = &world.store(place).front_end;
@@ -142,7 +142,8 @@ impl World {
         });
     }
 
-    /// Runs until `is_so` holds. Fails if the slowest node stops making progress or the step takes too long.
+    /// Runs until `is_so` holds. Fails with the message `missing` if the slowest node stops making progress
+    /// or the step takes too long.
     pub(super) fn until(
         &mut self,
         group: usize,

@@ -1,8 +1,12 @@
-//! The operator of a simulated Raft or Paxos group (`Options::members`): learners and witnesses are added, promoted, demoted and removed, several
-//! at once and whatever the state of the group. A removed node is wiped, and can join again in its next generation.
+//! The operator of a simulated Raft or Paxos group (`Options::members`), which changes its members by joint
+//! consensus. Learners and witnesses are added, promoted, demoted and removed, several at once and whatever
+//! the state of the group.
+//!
+//! A removed node is wiped, and can join again at the same position as a new member. The *generation* in a
+//! member's id counts these reuses.
 
 use super::World;
-use super::group::{FIRST, Place};
+use super::group::{FIRST, ReplicaIndex};
 use super::node::{id_of, index_of};
 use crate::check::membership::is_quorum;
 use crate::coverage::Reached;
@@ -20,7 +24,8 @@ pub(crate) const SPARES: usize = 3;
 const WIPED_FOR: Duration = Duration::from_secs(7);
 
 impl World {
-    /// Makes the replicas beyond the initial members joiners. One of them has a generation, as in a group that moves.
+    /// Sets up the replicas beyond the initial members as spares that can join. One of them starts in
+    /// generation 1, as if its position had been used before.
     pub(super) fn prepare_spares(&mut self) {
         let initial = self.swarm.common.nodes;
         for replica in &mut self.groups[FIRST].replicas {
@@ -51,13 +56,13 @@ impl World {
         if !self.is_joint_group(group) {
             return self.quorum(group) <= part.count_ones() as usize;
         }
-        // A witness with a tiny limit may be full.
+        // Do not count the witnesses if their storage limit is tiny, because they may be full.
         let is_limited = self.swarm.common.raft.witness_bytes_max < 1 << 30;
         let part = if is_limited { self.with_data(group, part) } else { part };
         is_quorum(&self.configuration(), NodeSet(part << 1))
     }
 
-    fn running(&self) -> impl Iterator<Item = (Place, &Engine)> {
+    fn running(&self) -> impl Iterator<Item = (ReplicaIndex, &Engine)> {
         let places = self.places(FIRST, u64::MAX).filter(|place| self.replica(*place).is_up);
         places.filter_map(|place| Some((place, self.engine(place)?)))
     }
@@ -66,10 +71,10 @@ impl World {
     /// protocol. The core must refuse invalid changes.
     pub(super) fn change_members(&mut self) {
         self.recycle();
-        let leads = |(place, engine): &(Place, &Engine)| {
+        let leads = |(place, engine): &(ReplicaIndex, &Engine)| {
             (engine.is_leader() || engine.capabilities().is_leaderless()) && !self.nodes[place.node].is_paused
         };
-        let leaders: Vec<Place> = self.running().filter(leads).map(|(place, _)| place).collect();
+        let leaders: Vec<ReplicaIndex> = self.running().filter(leads).map(|(place, _)| place).collect();
         if leaders.is_empty() {
             return;
         }
@@ -92,6 +97,8 @@ impl World {
         self.touch(place.node, place.shard);
     }
 
+    /// Applies a random edit to `target`: adds a learner (kinds 0 to 2), promotes one (3 to 6), removes the
+    /// leader (7), demotes a voter (8), or removes any member.
     fn draw_edit(&mut self, now: &Membership, target: &mut Membership, leader: NodeId) {
         let kind = self.dice.harm.below(10);
         let id_now = |node: NodeId| {
@@ -114,7 +121,8 @@ impl World {
             0..=2 => {
                 target.admit(id, Member::bare(node));
                 target.learners.insert(node);
-                // An id keeps its kind, also when its first addition is rolled back.
+                // Derive the witness flag from the id, so that it stays the same if the id's first addition
+                // is rolled back.
                 let is_witness = (u32::from(node.0) + id.generation()) % 3 == 0
                     && self.swarm.common.protocol.capabilities().has_witnesses();
                 target.witnesses.extend(is_witness.then_some(node));
@@ -165,11 +173,12 @@ impl World {
         }
     }
 
-    /// A request that one Paxos acceptor holds can still be chosen, until a write takes its slot. Returns whether no member holds any.
+    /// Whether no Paxos member holds an accepted value beyond the history. Such a value could be a change of
+    /// members that is still chosen later, so otherwise this sends a write to decide its slot.
     fn overwrite_open_slots(&mut self) -> bool {
         let (applied, members) =
             (self.groups[FIRST].checks.state_machine_safety.reference().applied, self.members(FIRST));
-        let is_open = |place: &Place| match self.engine(*place) {
+        let is_open = |place: &ReplicaIndex| match self.engine(*place) {
             Some(Engine::Paxos(core)) => applied < core.replica().acceptor().last_accepted(),
             Some(Engine::MultiPaxos(core)) => applied < core.replica().acceptor().last_accepted(),
             _ => false,
@@ -202,7 +211,8 @@ impl World {
         self.until_restarted();
         let all = self.groups[FIRST].members.0 >> 1;
         self.until(FIRST, all, "members do not come to one configuration", |world| {
-            // Only pre-vote, which a node always uses, keeps a removed member from raising the term of one that lags.
+            // Without pre-vote, which a real node always uses, a removed member could keep raising the term
+            // of a lagging one. So wipe the removed members.
             if !world.swarm.common.raft.pre_vote && !world.removed().is_empty() {
                 world.wipe_removed();
             }

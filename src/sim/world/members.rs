@@ -2,7 +2,7 @@
 //! reconfiguration at a time.
 
 use super::World;
-use super::group::{FIRST, Group, Place, Store};
+use super::group::{FIRST, Group, ReplicaIndex, Store};
 use super::node::{Node, id_of, index_of};
 use crate::coverage::Reached;
 use crate::host;
@@ -62,7 +62,7 @@ impl World {
     }
 
     /// The epoch of a running replica.
-    fn epoch_at(&self, place: Place) -> Option<Epoch> {
+    fn epoch_at(&self, place: ReplicaIndex) -> Option<Epoch> {
         let engine = self.engine(place).filter(|_| self.replica(place).is_up)?;
         let (number, boundary) = engine.epoch();
         let (base, is_reconfiguring) = match engine {
@@ -114,7 +114,7 @@ impl World {
         let batch = host::signed_by(self.membership(FIRST).operator, batch);
         self.operator.newest = Some((epoch, batch.clone()));
         self.groups[FIRST].checks.validity.asked(batch.origin, batch.body.digest());
-        // Send it to only some nodes. Each node that receives it watches that it gets ordered.
+        // Send it to only some nodes. Each node that receives it makes sure that it gets ordered.
         let recipients = 1 + self.dice.harm.below(self.nodes.len() as u64) as usize;
         let (first, count) = (self.any_node(), self.nodes.len());
         (0..recipients).map(|at| (first + at) % count).for_each(|node| self.submit_reconfig(node, &batch));
@@ -146,16 +146,16 @@ impl World {
         let dice = &mut self.dice.harm;
         let (how, at) = (dice.below(4), dice.below(next.members.len() as u64) as usize);
         let generation = 1 + dice.below(200) as u8;
-        let (leaves, comes) = ([1, 3].contains(&how), [1, 2].contains(&how));
+        let (removes, adds) = ([1, 3].contains(&how), [1, 2].contains(&how));
         next.epoch += 1;
         if how == 0 {
             let member = &mut next.members[at];
             *member = host::member(member.id, member.signing_key.0[1].wrapping_add(generation));
         }
-        if leaves {
+        if removes {
             next.retired.insert(next.members.remove(at).id);
         }
-        if comes {
+        if adds {
             let id = NodeId(self.nodes.len() as u8 + 1);
             next.members.push(host::member(id, generation));
         }
@@ -167,7 +167,7 @@ impl World {
         next.faulty = (next.members.len().max(1) as u8 - 1) / 3;
         let known = next.nodes().iter().filter(|id| usize::from(id.0) <= self.nodes.len()).count();
         let is_possible = usize::from(next.faulty) < known && byzantine <= next.faulty.into();
-        (is_possible && (!comes || self.nodes.len() < nodes_max)).then_some(next)
+        (is_possible && (!adds || self.nodes.len() < nodes_max)).then_some(next)
     }
 
     /// Starts each new member, with the base state reported by a replica that is in the new epoch.

@@ -1,12 +1,14 @@
-//! Many nodes under random faults. `World::run` executes one run: it injects faults, heals the cluster, and
-//! then requires progress and equal states.
+//! Level 1 of the simulator: many nodes with real shards and protocol cores, and modelled disks and stores,
+//! under random faults. `World::run` executes one run: it injects faults, heals the cluster, and then
+//! requires progress and equal states.
 //!
 //! - This file: the events that reach a node.
-//! - `node`, `wal`, `group`: the state of nodes, of their shards' logs, and of groups. One group on one shard is the special case.
+//! - `node`, `wal`, `group`: the state of nodes, of their shards' logs, and of groups. One group on one shard
+//!   is the special case.
 //! - `turn`: the effects of a shard's output.
-//! - `catalog`, `links`: what only a run with several groups has.
-//! - `members`: the operator, who changes members and keys.
-//! - `joint`: the same for a Raft group.
+//! - `catalog`, `links`: the catalog and the link states, which only a run with several groups has.
+//! - `members`: the operator, who changes the members and keys of a Byzantine-tolerant group.
+//! - `joint`: the same for a Raft or Paxos group.
 //! - `faults`: fault injection.
 //! - `byzantine`: the behaviour of Byzantine nodes.
 //! - `big_mac`: the behaviour of a Byzantine client.
@@ -46,7 +48,7 @@ use crate::host::disk::Snapshot;
 use catalog::Layout;
 use clock::Clock;
 use event_queue::EventQueue;
-use group::{FIRST, Group, Place};
+use group::{FIRST, Group, ReplicaIndex};
 use node::Node;
 use quorate_consensus::{Fetched, ProtocolExt};
 use quorate_core::base::{Body, GROUP_ONE, Instant, JobId, NodeId, NodeSet, Prng, Ticket};
@@ -63,6 +65,8 @@ const TICK_US_MAX: u64 = 50_000;
     clippy::large_enum_variant,
     reason = "most events are deliveries, which would each need an allocation"
 )]
+/// An input of a node. `Apply` lets a store apply decided entries, `Fetched` completes a read from disk,
+/// `Lost` reports that messages to a peer may be lost, and `Wake` is a shard's timer.
 enum Event {
     Deliver {
         from: usize,
@@ -173,10 +177,13 @@ pub struct AttackOutcome {
 
 /// One random stream per purpose, so that removing a fault leaves the run unchanged for as long as possible.
 struct Dice {
+    /// For faults.
     harm: Prng,
     network: Prng,
     clients: Prng,
+    /// For the durations of writes and other work.
     times: Prng,
+    /// For the seeds of protocol cores.
     seeds: Prng,
 }
 
@@ -193,8 +200,10 @@ pub struct World {
     /// By shard. Each shard has its own links, and a network split cuts all shards alike.
     networks: Vec<Network>,
     event_queue: EventQueue<Planned>,
+    /// A reused buffer for the output of a turn.
     effects: Effects,
     events: u64,
+    /// A hash of everything that has happened.
     transcript: u64,
     accused: NodeSet,
     /// The time of the last planned `Event::Release`.
@@ -256,8 +265,8 @@ impl World {
         while self.events < options.events {
             self.tick();
             self.harm();
-            self.manage();
-            self.want();
+            self.maybe_change_groups();
+            self.maybe_send_request();
         }
         let besieged = self.outcome();
         self.heal();
@@ -359,15 +368,17 @@ impl World {
             .plan(at, Planned { node, shard, group: None, incarnation: self.nodes[node].incarnation, event });
     }
     /// Plans an event for one replica.
-    fn plan_at(&mut self, at: Instant, Place { group, node, shard, .. }: Place, event: Event) {
+    fn plan_at(&mut self, at: Instant, ReplicaIndex { group, node, shard, .. }: ReplicaIndex, event: Event) {
         self.event_queue.plan(
             at,
             Planned { node, shard, group: Some(group), incarnation: self.nodes[node].incarnation, event },
         );
     }
+    /// Draws a time up to `max` microseconds from now.
     fn after_us(&mut self, max: u64) -> Instant {
         self.now.after(Duration::from_micros(1 + self.dice.times.below(max)))
     }
+    /// The node's monotonic clock.
     fn local(&self, node: usize) -> Instant {
         self.nodes[node].clock.local(self.now)
     }
@@ -399,7 +410,8 @@ impl World {
             event,
             Event::Restart | Event::Crash | Event::Resume | Event::Flap { .. } | Event::Tick | Event::Release
         );
-        // A store that waits for this snapshot needs the event in order to free space.
+        // Do not queue a snapshot's completion if the store waits for it, because only that event lets the
+        // store free space.
         let is_awaited = matches!(event, Event::Snapshotted { .. })
             && group
                 .and_then(|group| self.place(group, node))
@@ -416,7 +428,7 @@ impl World {
         }
     }
 
-    /// Whether a shard's store takes no more. Its groups share one ring.
+    /// Whether a shard's queue of decided entries is full. Its groups share that queue.
     fn is_full(&self, node: usize, shard: usize) -> bool {
         let places = (0..self.groups.len()).filter_map(|group| self.place_on(group, node, shard));
         self.swarm.decided_max <= places.map(|place| self.replica(place).decided.len()).sum()
@@ -434,13 +446,13 @@ impl World {
             self.networks[shard].arrive(from, node);
         }
         let host = &self.nodes[node];
-        let is_meant = match event {
+        let applies = match event {
             Event::Restart => !host.is_up && !host.stays_down && host.down_until <= self.now,
             Event::Deliver { .. } => host.is_up,
             Event::Flap { .. } | Event::Tick | Event::Release => true,
             _ => host.is_up && host.incarnation == incarnation,
         };
-        if !is_meant {
+        if !applies {
             return;
         }
         if let Some(trace) = self.tracing(node, shard, group) {
@@ -498,7 +510,7 @@ impl World {
     }
 
     /// Handles an event that concerns one group of a shard.
-    fn handle_replica_event(&mut self, place: Place, event: Event) {
+    fn handle_replica_event(&mut self, place: ReplicaIndex, event: Event) {
         let (now, timestamp) = (self.local(place.node), self.nodes[place.node].clock.timestamp(self.now));
         let shard = &mut self.nodes[place.node].shards[place.shard].shard;
         let group = &mut self.groups[place.group];
@@ -524,7 +536,7 @@ impl World {
         self.touch(place.node, place.shard);
     }
 
-    fn installed(&mut self, place: Place, snapshot: &Snapshot) {
+    fn installed(&mut self, place: ReplicaIndex, snapshot: &Snapshot) {
         let now = self.local(place.node);
         let replica = self.replica_mut(place);
         replica.install(snapshot);
@@ -597,7 +609,7 @@ mod tests {
         (0..3).for_each(|node| world.settle_node(node));
         while world.events < 3000 {
             world.tick();
-            world.want();
+            world.maybe_send_request();
         }
         let stores = &world.groups[FIRST].stores;
         assert!(!stores[0].leads, "nobody hears it");

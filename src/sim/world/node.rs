@@ -32,7 +32,8 @@ pub struct NodeShard {
     pub catalog: u64,
     /// The groups whose drop it has logged.
     pub dropped: BTreeSet<GroupId>,
-    /// It has followed a catalog with several groups since it started. Only then does it tell its cores about links.
+    /// Whether it has followed a catalog with several groups since it started. Only then does it tell its
+    /// cores about links.
     pub is_shared: bool,
     /// The peers whose links it considers up.
     pub linked: NodeSet,
@@ -40,7 +41,9 @@ pub struct NodeShard {
     pub lost: NodeSet,
     /// The events queued while the node is paused or its store is full.
     pub inbox: VecDeque<Planned>,
+    /// The time of its scheduled `Event::Wake`.
     pub wake_at: Option<Instant>,
+    /// Whether the end of its turn (`Event::Turn`) is scheduled.
     pub is_turning: bool,
     /// It has not yet compared its log with the catalog.
     pub is_starting: bool,
@@ -94,8 +97,8 @@ pub fn index_of(id: NodeId) -> usize {
 impl World {
     /// Starts a node from its disks. All its shards follow the newest catalog that any of them has logged.
     pub(super) fn boot(&mut self, index: usize, seed: u64) {
-        // In a group that it does not host, a shard treats unknown senders as native clients. Spare nodes
-        // must not be treated that way.
+        // Count the spares as nodes of the cluster. Otherwise a shard would treat them as native clients in
+        // the groups that it does not host.
         let nodes = if self.swarm.changes_members { self.nodes.len() } else { self.swarm.common.nodes };
         let (node, common) = (&mut self.nodes[index], Common { nodes, ..self.swarm.common.clone() });
         assert!(!node.is_up);

@@ -62,6 +62,7 @@ impl World {
         }
     }
 
+    /// Sends requests to a dropped group, waits until they end, and checks that no log keeps its records.
     fn ask_dropped(&mut self, group: usize) {
         self.ask(group, u64::MAX);
         self.until_quiet(group, u64::MAX);
@@ -71,6 +72,8 @@ impl World {
         }
     }
 
+    /// Writes to a group until each correct replica's log is within its bound. Recent writes are excused,
+    /// because a replica may still keep them for a peer.
     fn until_wal_is_bounded(&mut self, group: usize) {
         let correct = self.with_data(group, self.correct_members(group));
         let slots_max = bounded_wal::slots_max(&self.groups[group].common, self.groups[group].snapshot_every);
@@ -153,6 +156,7 @@ impl World {
         (group, down)
     }
 
+    /// Runs steps 3 and 4.
     fn stall(&mut self) {
         let (victim, down) = self.draw_victims();
         let idle = self.is_silent(victim).then_some(victim);

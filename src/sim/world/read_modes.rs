@@ -3,7 +3,7 @@
 #[cfg(test)]
 use super::Outcome;
 use super::World;
-use super::group::Place;
+use super::group::ReplicaIndex;
 use crate::check::staleness::Staleness;
 #[cfg(test)]
 use crate::options::Options;
@@ -41,7 +41,7 @@ impl World {
     }
 
     /// Draws the mode of a read that begins now. Also returns the slot that the read must see.
-    pub(super) fn draw_read(&mut self, place: Place) -> (ReadMode, Slot) {
+    pub(super) fn draw_read(&mut self, place: ReplicaIndex) -> (ReadMode, Slot) {
         let shown = self.groups[place.group].checks.linearizability.invoked();
         let Some(ReadModes { dice, staleness }) = &mut self.read_modes else {
             return (ReadMode::Linearizable, shown);
@@ -58,7 +58,7 @@ impl World {
     }
 
     /// Records the highest slot that clients have observed, after a store has replied to them.
-    pub(super) fn note_shown(&mut self, place: Place) {
+    pub(super) fn note_shown(&mut self, place: ReplicaIndex) {
         if let Some(modes) = &mut self.read_modes {
             let shown = self.groups[place.group].checks.linearizability.invoked();
             modes.staleness.entry(place.group).or_default().show(self.now, shown);

@@ -1,7 +1,7 @@
 //! Prints a run as text, with one compact line for each input and effect. It uses the vocabulary of scenario
 //! files ([`crate::render`]).
 
-use super::group::Place;
+use super::group::ReplicaIndex;
 use super::{Event, World};
 use crate::render::{answer_text, brief, record_text};
 use quorate_consensus::Fetched;
@@ -31,7 +31,7 @@ impl World {
         Some(trace)
     }
     /// Like `tracing`, for a replica.
-    pub(super) fn tracing_at(&mut self, place: Place) -> Option<&mut Trace> {
+    pub(super) fn tracing_at(&mut self, place: ReplicaIndex) -> Option<&mut Trace> {
         self.tracing(place.node, place.shard, Some(place.group))
     }
 }

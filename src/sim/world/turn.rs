@@ -1,7 +1,7 @@
 //! Ends a shard's turn: sorts its effects by group, checks them and carries them out.
 
 use super::catalog::version_of;
-use super::group::{FIRST, Group, Place};
+use super::group::{FIRST, Group, ReplicaIndex};
 use super::node::{id_of, index_of};
 use super::wal::Logged;
 use super::{Event, World};
@@ -62,7 +62,7 @@ impl World {
         self.plan_wake(node, shard);
     }
 
-    /// The group that some output of a shard belongs to.
+    /// Returns the group with this id, after checking that the shard which produced output for it hosts it.
     fn owner(&mut self, node: usize, shard: usize, id: GroupId) -> &mut Group {
         let index = (id.0 as usize).wrapping_sub(1);
         let is_hosted = index < self.groups.len() && self.place_on(index, node, shard).is_some();
@@ -70,7 +70,7 @@ impl World {
         &mut self.groups[index]
     }
 
-    /// Hands each record to its group, and returns their order.
+    /// Hands each record to its group. Returns what each record means for the shard's log, in order.
     fn sort_records(&mut self, node: usize, shard: usize, effects: &mut Effects) -> Vec<Logged> {
         let sort = |(ticket, record)| {
             let id = match &record {
@@ -98,7 +98,8 @@ impl World {
 
     /// Hands the other effects to their groups.
     fn sort(&mut self, node: usize, shard: usize, effects: &mut Effects) {
-        // A new member is addressed before its node exists.
+        // Skip the check of receivers if members change, because a new member is addressed before its node
+        // exists.
         let reconfigures = self.reconfigures();
         for sent in effects.outgoing.drain(..) {
             let group = self.owner(node, shard, sent.group);
@@ -134,6 +135,7 @@ impl World {
         }
     }
 
+    /// Checks the number of messages that wait until their log records are durable.
     fn check_gate(&self, node: usize, shard: usize) {
         if !self.groups[FIRST].corrupted.contains(id_of(node)) {
             let groups = self.groups.iter().filter(|group| group.shard == shard);
@@ -143,7 +145,7 @@ impl World {
     }
 
     /// Runs a group's checkers, and adds its turn to the transcript.
-    fn check(&mut self, place: Place, is_turn_of_drop: bool) {
+    fn check(&mut self, place: ReplicaIndex, is_turn_of_drop: bool) {
         let (group, node) = (&mut self.groups[place.group], id_of(place.node));
         let shard = &self.nodes[place.node].shards[place.shard].shard;
         let (id, effects) = (&group.id, &group.effects);
@@ -170,20 +172,20 @@ impl World {
         }
     }
 
-    fn send(&mut self, place: Place) {
+    fn send(&mut self, place: ReplicaIndex) {
         let mut effects = std::mem::take(&mut self.groups[place.group].effects);
         if let Some(trace) = self.tracing_at(place) {
             trace.wants(&effects);
         }
         for Outgoing { to, message, .. } in effects.outgoing.drain(..).filter(|sent| sent.to != CLIENT) {
             self.groups[place.group].sent_at = self.now;
-            self.leave(place, to, message);
+            self.send_via_adversary(place, to, message);
         }
         self.groups[place.group].effects = effects;
     }
 
     /// Passes a group's effects to its disk, its store and its clients.
-    fn execute_effects(&mut self, place: Place) {
+    fn execute_effects(&mut self, place: ReplicaIndex) {
         let mut effects = std::mem::take(&mut self.groups[place.group].effects);
         let replica = self.replica_mut(place);
         replica.disk.write(std::mem::take(&mut effects.records));
@@ -217,8 +219,14 @@ impl World {
     }
 
     /// Hands a message to the network, which may drop, repeat or delay it.
-    pub(super) fn transmit(&mut self, place: Place, to: NodeId, message: Message, hold: Option<Duration>) {
-        let Place { group, node, shard, .. } = place;
+    pub(super) fn transmit(
+        &mut self,
+        place: ReplicaIndex,
+        to: NodeId,
+        message: Message,
+        hold: Option<Duration>,
+    ) {
+        let ReplicaIndex { group, node, shard, .. } = place;
         let (from, to_id, to) = (id_of(node), to, index_of(to));
         assert_ne!(node, to);
         let Swarm { drop_per_mille, repeat_per_mille, late_per_mille, delay_us_max, keeps_order, .. } =
@@ -236,9 +244,9 @@ impl World {
             self.saw(Reached::Overflow);
             return self.lose(node, shard, to_id);
         }
-        // A core must tolerate duplicates, but the router may rely on the link's counters, which reject a
-        // repeated frame. It assumes that a batch was not appended if the only frame that carried it was
-        // refused.
+        // Do not duplicate forwarded requests. A core must tolerate duplicates, but the router may rely on a
+        // real link, which rejects a repeated frame. It assumes that a batch was not appended if the only
+        // frame that carried it was refused.
         let is_repeated = is_repeated && !matches!(message, Message::Forward(_));
         let opened = Opened::assumed(from, self.groups[group].id, message);
         let again = is_repeated.then(|| opened.clone());
@@ -251,8 +259,9 @@ impl World {
         }
     }
 
-    /// A link loses a message. A group that never quiesces must recover by its timers alone, so only a run with several groups reports it.
-    pub(super) fn drop_message(&mut self, place: Place, to: NodeId) {
+    /// Handles a message that a link has lost. Only a run with several groups reports the loss to the sender,
+    /// because a lone group never stops its timers, and must recover by those alone.
+    pub(super) fn drop_message(&mut self, place: ReplicaIndex, to: NodeId) {
         if self.layout.is_some() {
             self.lose(place.node, place.shard, to);
         }
@@ -266,14 +275,15 @@ impl World {
         }
     }
 
-    fn fetch(&mut self, place: Place, fetch: LogFetch) {
+    fn fetch(&mut self, place: ReplicaIndex, fetch: LogFetch) {
         let LogFetch { job, from, count, bytes, .. } = fetch;
         let found = self.replica_mut(place).disk.entries(from, count, bytes);
         let at = self.after_us(self.swarm.write_us_max);
         self.plan_at(at, place, Event::Fetched { job, found });
     }
 
-    fn keep(&mut self, place: Place, keep: Keep) {
+    /// Carries out a request to the snapshot manager.
+    fn keep(&mut self, place: ReplicaIndex, keep: Keep) {
         let at = self.after_us(self.swarm.write_us_max);
         match keep {
             Keep::PeerChunk { id, offset, total, body } => {

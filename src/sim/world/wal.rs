@@ -1,10 +1,13 @@
-//! [`Wal`]: the order of one shard's records. The records themselves are on each replica's disk; this decides which of them are durable,
-//! so that a crash cuts all groups of a shard at the same point.
+//! [`Wal`]: the order of one shard's records. The records themselves are on each replica's disk; this decides which of them are durable, so that a crash cuts all groups of a shard at the same point.
+//!
+//! Each record has a *ticket*, its running number. The *watermark* is the ticket up to which all records are
+//! durable.
 
 use quorate_core::base::{GroupId, Ticket};
 use std::collections::{BTreeSet, VecDeque};
 
-/// What a record means for the shard.
+/// What a record means for the shard: an ordinary record of a group, a version of the catalog, or the drop of
+/// a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Logged {
     Of(GroupId),

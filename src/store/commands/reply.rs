@@ -11,6 +11,7 @@ use quorate_resp::reply::{Version, Writer};
 /// A reply that is being written. On a replica that is not the origin of the batch, every method returns at
 /// once.
 pub(crate) struct Reply<'a> {
+    /// `None` on a replica that does not answer the client.
     writer: Option<Writer<'a>>,
     /// Bytes that may still be written.
     space: usize,
@@ -19,7 +20,8 @@ pub(crate) struct Reply<'a> {
     /// Whether the batch's other replies have reduced `space` below this reply's own limit.
     is_limited_by_batch: bool,
     too_long: bool,
-    /// Whether `looked_at` counts. From feature level 4 on, a write is charged to its entry instead.
+    /// Whether `looked_at` adds to `spent`. From feature level 4 on it is false for a write, whose work is
+    /// charged to its log entry instead.
     pub counts_looks: bool,
     /// The group that stores the chunks of large values. `None` below feature level 3, which has no such
     /// values.
@@ -34,7 +36,8 @@ const SMALL_BYTES: usize = 64;
 const LOOK_BYTES: usize = 32;
 
 /// From feature level 4 on, reply space that is reserved for writes, and that reads cannot use up. A write
-/// such as a pop must get its reply, because removed data cannot be read again.
+/// such as a pop must get its reply, because removed data cannot be read again. Such a write is *admitted*:
+/// before it runs, `admit` checks that its reply will fit.
 ///
 /// Only the origin runs reads, so every replica must decide from the writes alone whether a write may run.
 #[derive(Clone, Copy)]
@@ -46,8 +49,10 @@ pub(crate) struct Reserve {
 }
 
 impl Reserve {
+    /// The unused reserve of a batch whose reads have their full allowance.
     pub const WHOLE: Reserve = Reserve::beside(BATCH_REPLIES_MAX);
 
+    /// An unused reserve, in addition to `shared` bytes that reads may use.
     pub const fn beside(shared: usize) -> Reserve {
         Reserve { shared, used: 0 }
     }
@@ -292,6 +297,8 @@ impl<'a> Reply<'a> {
         self.writer.as_ref().is_some_and(Writer::is_resp3)
     }
 
+    /// Calls `write` if the reply is wanted and `bytes_max` more bytes fit. If they do not fit, marks the
+    /// reply as too long.
     fn write(&mut self, bytes_max: usize, write: impl FnOnce(&mut Writer<'a>)) {
         let Some(writer) = &mut self.writer else { return };
         match self.space.checked_sub(bytes_max) {

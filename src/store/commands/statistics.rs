@@ -11,9 +11,11 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(crate) struct Statistics {
     pub observer: Option<Arc<dyn Observer>>,
-    /// How often `State::look` has found nothing.
+    /// How often a lookup of a key (`State::look`) has found nothing.
     pub absent: Cell<u64>,
     counts: [Cell<u64>; 4],
+    /// Whether a database other than 0 had keys at the last report. If so, the next report must include the
+    /// sizes, even if they are all zero.
     had_databases: Cell<bool>,
 }
 
@@ -32,6 +34,8 @@ impl Statistics {
         self.add(Count::Misses, misses);
     }
 
+    /// Passes the counts to the observer and resets them. Also reports the sizes of the databases other than
+    /// 0.
     pub fn report(&self, table: &Table) {
         let Some(observer) = &self.observer else { return };
         observer.add(self.counts.each_ref().map(Cell::take));

@@ -1,7 +1,7 @@
-//! Which grammar reads a JSON path, a search or an index definition.
+//! Chooses, by feature level, the grammar that parses a JSON path, a search query or an index definition.
 //!
-//! Level 4 follows Redis, and refuses some input that level 3 accepted. Level 5 gives that input its level-3 meaning again. Level 6
-//! refuses it, and says how to correct it.
+//! Level 4 follows Redis, and refuses some input that level 3 accepted. Level 5 gives that input its level-3
+//! meaning again. Level 6 refuses it, and says how to correct it.
 
 use crate::error::CommandError;
 use quorate_core::base::level;

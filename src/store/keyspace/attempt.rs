@@ -27,12 +27,15 @@ struct Before {
     table: Savepoint,
     now: Stamp,
     log_time: Stamp,
+    /// The position in the queue of events, and whether the queue had lost any.
     events: (usize, bool),
     index_generation: u64,
 }
 
 impl Keyspace {
-    /// Like [`Applier::apply`]. After an error nothing has changed but `replies`. `is_foreseen` is [`Reads::is_complete`] of the entry.
+    /// Like [`Applier::apply`]. After an error nothing has changed but `replies`. `is_foreseen` says that all
+    /// values on disk that the entry reads were prefetched ([`Reads::is_complete`]), which usually saves the
+    /// savepoint.
     pub fn attempt_entry<M: StateMachine + AsMut<Keyspace>>(
         applier: &mut Applier<M>,
         entry: &Entry,
@@ -54,7 +57,7 @@ impl Keyspace {
         outcome
     }
 
-    /// Like [`Applier::query`].
+    /// Like [`Applier::query`], but fails if the batch meets a damaged value.
     pub fn attempt_read<M: StateMachine + AsMut<Keyspace>>(
         applier: &mut Applier<M>,
         batch: &[u8],
@@ -98,6 +101,7 @@ impl Keyspace {
         outcome.ok()
     }
 
+    /// Runs `body`. With `may_unwind`, a damaged value ends it and is returned as the error.
     #[inline]
     pub(super) fn attempt<T>(
         &mut self,
@@ -115,6 +119,8 @@ impl Keyspace {
         reads.insist(self.state.table.storage.values(), self.options.group, &value.0);
     }
 
+    /// Whether no hash field has expired by the entry's time. Freeing such fields could read values that were
+    /// not prefetched.
     fn purges_no_field(&self, entry: &Entry) -> bool {
         let first = self.state.table.field_deadlines().first();
         first.is_none_or(|(deadline, _)| self.log_time.max(self.state.now).max(entry.stamp) < deadline)
@@ -134,6 +140,7 @@ impl Keyspace {
         }
     }
 
+    /// Keeps the entry's changes if `has_run`, and otherwise restores the keyspace to `before`.
     fn end_undoable(&mut self, before: Before, has_run: bool) {
         self.state.table.storage.may_unwind = false;
         let scripts = self.state.local.original_scripts.take().unwrap_or_default();

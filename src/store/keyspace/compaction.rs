@@ -21,7 +21,8 @@ use quorate_resp::coordination::Id;
 /// The maximum number of steps of freeing pages and chunks in one purge.
 const STEPS_MAX: usize = 128;
 
-/// Counts the passes that this replica has seen over the separator keys in the trees of large collections.
+/// Counts the passes that this replica has seen. A *pass* takes several purges, and erases removed members
+/// from the separator keys in the B+ trees of all large collections.
 #[derive(Default)]
 pub(super) struct Passes {
     begun: u64,
@@ -43,9 +44,10 @@ enum Stage {
     /// Waits for the keys and fields that had expired when the compaction began, and for the transactions
     /// that were open then.
     Expiry(Stamp, Vec<Id>),
-    /// Waits for the tombstones among these writes of an eventually consistent group. Peers may delete an
-    /// expired key too, before they learn that this replica has. Their tombstones have arrived once this
-    /// replica's are stable, so there are two rounds.
+    /// Waits until the tombstones among these writes of an eventually consistent group are collected. This
+    /// stage runs twice, and `is_last` marks the second time. The reason is that peers may delete an expired
+    /// key too, before they learn that this replica has. Their tombstones have arrived here by the time that
+    /// all replicas have this replica's.
     Tombstones { writes: VersionVector, is_last: bool },
     /// Waits for the pages of deleted collections, which may refer to large values.
     Pages,
@@ -54,6 +56,8 @@ enum Stage {
 }
 
 impl Keyspace {
+    /// Applies one purge: continues or begins a pass, erases recorded replies and unused scripts once the
+    /// pass has ended, and frees unused pages and chunks.
     pub(super) fn purge_remains(&mut self) {
         let (state, passes) = (&mut self.state, &mut self.passes);
         let is_thorough = level::ATOMICITY <= state.level;
@@ -143,8 +147,9 @@ impl Keyspace {
         }
     }
 
-    /// Call this right after a purge. Once nothing blocks the compaction, the next checkpoint is made a full
-    /// one. Until then, the error is a phrase that completes the message "waits for the group".
+    /// Call this right after a purge. Once nothing blocks the compaction, the next snapshot is made a full
+    /// one instead of a delta. Until then, the error is a phrase that completes the message "waits for the
+    /// group".
     pub fn finish_purge(&mut self, remains: &mut CompactionBlockers) -> Result<(), &'static str> {
         while let Some(next) = self.next_stage(remains)? {
             remains.stage = next;
@@ -158,7 +163,7 @@ impl Keyspace {
         self.state.table.pages().owners_from(0).next().is_some()
     }
 
-    /// Makes the next checkpoint full without a purge.
+    /// Makes the next snapshot a full one, without a purge.
     pub fn skip_purge(&mut self) {
         self.state.table.clear_delta_base();
     }

@@ -12,7 +12,8 @@ use quorate_resp::blob::Window;
 use quorate_resp::read::{self, Kind};
 
 impl Keyspace {
-    /// Adds a chunk to an upload. After a gap the upload stays incomplete, and expires.
+    /// Adds a chunk to an upload of the front end `origin`. After a gap the upload stays incomplete, and
+    /// expires.
     pub fn stage(&mut self, origin: Origin, upload: &[u8], index: u32, chunk: &[u8]) {
         self.state.entry.origin = origin;
         let _gap = upload::add_to_message(&mut self.state, upload, index, chunk);
@@ -24,7 +25,7 @@ impl Keyspace {
         upload::take_message(&mut self.state, upload)
     }
 
-    /// Whether `key` is a model that takes vectors only from senders which are bound to a worker.
+    /// Whether `key` is a model to which only native clients may push, each for its own worker.
     pub fn binds_workers(&self, key: &[u8]) -> bool {
         Model::load(&self.state, key).is_ok_and(|model| model.settings.is_native_only)
     }

@@ -37,7 +37,8 @@ impl Keyspace {
 }
 
 impl Keyspace {
-    /// From now on, gives the workers' distances in each aggregated round to fault detection.
+    /// From now on, whenever a model aggregates a round, sends each worker's distance from the aggregate to
+    /// fault detection.
     pub fn publish_rounds(&mut self, to: Queue<detect::Round>) {
         self.state.local.models.rounds = Some(to);
     }

@@ -71,8 +71,8 @@ impl Keyspace {
         self.state.local.search.abandon_read();
     }
 
-    /// Tells `prepare` the memory limit of the next entry. `is_strict` means that the entry evicts keys or
-    /// finds a node full.
+    /// Tells `prepare` the memory limit of the next entry. `is_strict` means that the entry may evict keys,
+    /// or runs while a node is full.
     pub fn expect_limit(&mut self, bytes: u64, is_strict: bool) {
         self.state.local.search.is_tight =
             is_strict || 0 < bytes && bytes / 4 * 3 < self.state.table.used_memory();
@@ -90,8 +90,8 @@ impl Keyspace {
         self.state.local.search.is_graph_behind
     }
 
-    /// Returns an image of the next index that is worth saving. `is_occasion` means that the group is idle,
-    /// or has begun a checkpoint.
+    /// Returns the serialized form of the next index that is worth saving. `is_occasion` means that this is a
+    /// good time to save, because the group is idle or has begun a snapshot.
     pub fn index_image(&mut self, is_occasion: bool) -> Option<IndexImage> {
         self.state.local.search.image(&mut self.state.table, self.state.now, is_occasion)
     }

@@ -62,14 +62,19 @@ const EXPIRING_FIELD_BYTES_MIN: usize = 8;
 pub struct Keyspace {
     options: Options,
     pub(super) state: State,
+    /// The cluster's id, and the class's fault model and operator key, by which catalog changes are
+    /// authorised. `None` until `join_class`.
     authority: Option<Authority>,
     /// The digest of the sessions, watches and routing, for the digest in progress.
     preamble_digest: Digest,
     /// The operator key that is in force for the running entry, if the group's membership specifies one.
     operator: Option<VerifyingKey>,
+    /// This group's shares of the open transactions across partitions.
     parts: Parts,
     /// The timestamp of the running entry. Commands do not see it while a resize imports keys into the group.
     log_time: Stamp,
+    /// The callback that tells the node that the group has open transactions, and the token that it has
+    /// returned while there are any.
     announcement: Option<(Announce, Option<Arc<()>>)>,
     notify: Option<Notify>,
     /// The transactions that an offline restore has yet to finish. Each has a copy of its program once the
@@ -77,7 +82,7 @@ pub struct Keyspace {
     unfinished: SortedMap<Id, Vec<u8>>,
     /// What the next snapshot is for.
     purpose: storage::SnapshotPurpose,
-    /// The value that `set_full` has set for the next entry.
+    /// Whether the next entry runs as if the store were full (`set_full`).
     is_full: bool,
     passes: compaction::Passes,
 }
@@ -101,7 +106,9 @@ impl Keyspace {
             passes: Default::default(),
         }
     }
-    /// See [`Store::of_class`](super::Store::of_class).
+    /// Makes the keyspace a group of `class`: sets its hash slots, its fault model, and either its routing or
+    /// its CRDT state. `genesis` is version 0 of the catalog. [`Store::of_class`](super::Store::of_class)
+    /// calls it.
     pub(crate) fn join_class(&mut self, genesis: &Catalog, class: &Class) {
         assert_eq!(genesis.version, 0, "replicas start at different later versions");
         self.state.share = Share::of(class, self.options.group);
@@ -152,6 +159,9 @@ impl Keyspace {
         assert_eq!(self.parts, Parts::load(&self.state));
     }
 
+    /// Runs a batch of the log. A packet of an eventual group, a catalog command and an audit command are
+    /// each alone in their batch. In any other batch it runs the commands in order, and skips reads if
+    /// `replies` is `None`.
     #[inline(never)]
     fn run_entry(&mut self, batch: &[u8], mut replies: Option<&mut Replies>) {
         if self.state.crdt.is_some()
@@ -206,6 +216,7 @@ impl Keyspace {
         self.end_entry();
     }
 
+    /// Runs an entry in a store that evicts keys, with an eviction before and after it.
     #[inline(never)]
     fn run_in_cache(&mut self, batch: &[u8], replies: Option<&mut Replies>) {
         eviction::before_entry(&mut self.state, &self.parts.locks());
@@ -253,8 +264,8 @@ impl Keyspace {
         reads.finish(&mut self.state.table);
     }
 
-    /// Returns the next command that the feature level allows. At level 1 any other command ends the batch,
-    /// as it does on replicas of release 0.1.0. At higher levels it gets an error and the batch continues.
+    /// Returns the next command that the feature level allows. At level 1 any other command ends the batch.
+    /// At higher levels it gets an error and the batch continues.
     #[inline(always)]
     fn next_command<'a>(
         &mut self,
@@ -281,8 +292,8 @@ impl Keyspace {
         }
     }
 
-    /// Divides the records into `shares` parts, and makes the next digest hash part `share` again. Returns
-    /// false if that part is empty.
+    /// Divides the buckets into `shares` subsets, and makes the next digest hash subset number `share` again.
+    /// Returns false if that subset is empty.
     pub fn rehash(&mut self, share: usize, shares: usize) -> bool {
         self.state.table.rehash(share, shares)
     }
@@ -396,7 +407,9 @@ impl StateMachine for Keyspace {
         let of_keys = table.deadlines().first().map(|(deadline, _)| deadline);
         let first = of_keys.into_iter().chain(fields::next_purge(&self.state)).min();
         let deadline = first.map(|deadline| match self.parts.frozen_time() {
-            // No entry can purge this key yet, but other keys still need time to pass. A long wait gets fewer entries.
+            // A running transaction across partitions still sees the earlier time `frozen`, so no entry can
+            // purge this key yet. But entries are still needed to advance the log's time for other keys. The
+            // longer the wait lasts, the fewer are asked for.
             Some(frozen) if frozen < deadline => {
                 let now = self.state.now.0;
                 deadline.max(Stamp(now.saturating_add((now.saturating_sub(frozen.0) / 100).clamp(1, 50))))

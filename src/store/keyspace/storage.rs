@@ -103,8 +103,9 @@ impl Keyspace {
         table.storage.is_separated.then(|| table.memory() - table.storage.long_bytes())
     }
 
-    /// Requests the cold values that a batch will read. Call it with the same `reads` until they are ready,
-    /// and keep `reads` until the batch has run.
+    /// Requests the cold values that a batch will read. `runs_reads` says whether this replica executes the
+    /// batch's read-only commands. Call it with the same `reads` until they are ready, and keep `reads` until
+    /// the batch has run.
     pub fn prefetch(&mut self, batch: &[u8], runs_reads: bool, reads: &mut Reads) -> Readiness {
         let readiness = reads.readiness();
         if readiness != Readiness::Ready {
@@ -117,7 +118,8 @@ impl Keyspace {
             _ => plan.add_batch(batch, runs_reads),
         }
         let (hits, is_simple, readiness) = (plan.hits, plan.is_simple, reads.readiness());
-        // Indexes read the documents that any write changes, and messages can run commands that earlier entries have stored.
+        // The prefetch may be incomplete if there are search indexes, which read the documents that any write
+        // changes, or for transaction messages, which can run commands that earlier entries have stored.
         reads.is_complete =
             is_simple && !reads.is_full() && !self.has_indexes() && batch.first() != Some(&OPCODE);
         let table = &mut self.state.table;

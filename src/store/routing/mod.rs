@@ -1,7 +1,9 @@
-//! The keyspace's part in creating and dropping groups.
+//! The keyspace's part in creating and dropping groups. A *fence* is a key prefix that a group refuses,
+//! because another class owns it.
 //!
 //! - `Routing` is the replicated state: a group's fences, and in group 1 the catalog.
-//! - `commands::execute::catalog` changes and reads it. These commands have no name, so Redis clients cannot send them.
+//! - `commands::execute::catalog` changes and reads it. These commands have no name, so Redis clients cannot
+//!   send them.
 //! - [`Procedure`] sends them, to carry out a `quorate_catalog::change::Change`.
 
 pub(crate) mod procedure;
@@ -144,6 +146,7 @@ impl Routing {
     }
 }
 
+/// The opcodes of the internal commands, from here to `MEASURE`. `commands::execute::catalog` describes each.
 pub(crate) const IMPORT: u8 = 239;
 
 pub(crate) const GET: u8 = 240;

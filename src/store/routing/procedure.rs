@@ -83,6 +83,7 @@ pub struct Procedure {
     /// The newest committed catalog seen so far; at first, version 0.
     current: Arc<Catalog>,
     operator: Option<SigningKey>,
+    /// If set, the seed from which the threshold keys of a new catalog version are generated.
     dealing_seed: Option<[u8; 32]>,
     phase: Phase,
     /// The calls that `next_call` has not yet returned.
@@ -114,6 +115,7 @@ impl Inquiry {
         Inquiry { groups: GROUP_ONE.0..GROUP_ONE.0 + 1, question: PEEK_TIME, may_fail: false, lead_ms }
     }
 
+    /// The inquiry that must follow this preparation, if the preparation hands a prefix over.
     fn after(Preparation { prefix, fence, .. }: &Preparation, catalog: &Catalog) -> Option<Inquiry> {
         let class = catalog.owners().find(|class| class.prefix == *prefix)?;
         let newest = |former: &Class, may_fail| {
@@ -275,6 +277,7 @@ impl Procedure {
         Some(())
     }
 
+    /// Chooses the next phase once no call is open.
     fn end_phase(&mut self) -> Result<(), ProcedureError> {
         let may_fail = matches!(self.phase, Phase::Visiting(Visit { may_fail: true, .. }));
         if may_fail && self.error.take().is_some() {
@@ -331,6 +334,8 @@ impl Procedure {
         Ok(())
     }
 
+    /// Continues after a preparation: runs the pending inquiry, if any. Otherwise it publishes the change's
+    /// next version, or finishes with the finding.
     fn prepared(&mut self, finding: Finding) -> Result<(), ProcedureError> {
         if finding == Finding::Clear
             && let Some(Inquiry { groups, question, may_fail, lead_ms }) = self.inquiry.take()

@@ -4,7 +4,7 @@ use crate::routing::Routing;
 use crate::table::watches::Watches;
 use quorate_core::base::Digest;
 
-/// The digest of everything but the records. Without watches and routing it is the digest of the sessions, as in release 0.1.0.
+/// The digest of everything but the records. Without watches and routing it is the digest of the sessions.
 pub(crate) fn preamble_digest(sessions: Digest, watches: &Watches, routing: &Routing) -> Digest {
     let rest = watches_digest(sessions, watches);
     if routing.is_empty() {

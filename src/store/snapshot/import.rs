@@ -41,6 +41,7 @@ pub struct Imported {
     group: GroupId,
     table: Table,
     routing: Routing,
+    /// The log's time in the snapshot.
     stamp: Stamp,
     /// Why values could not be written. The records after that were skipped.
     failure: Option<io::Error>,
@@ -177,6 +178,7 @@ impl Imported {
     fn record_at(&self, (bucket, at): (usize, usize)) -> &Record {
         self.table.bucket(bucket).iter().nth(at).expect("the table does not change")
     }
+    /// The record at this bucket and index, if it is a collection that is converted in parts.
     fn paged(&self, position: (usize, usize)) -> Option<Paged<'_>> {
         Paged::of(&self.table, self.table.load(self.record_at(position)), self.stamp)
     }

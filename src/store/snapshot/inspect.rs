@@ -124,18 +124,21 @@ pub fn snapshot<C: AsRef<[u8]>>(
     inspection.finish()
 }
 
+/// The id, number of bucket bits and hash key fingerprint that the snapshot must have.
 struct Wanted {
     id: SnapshotId,
     bits: u32,
     key_check: u64,
 }
 
+/// A sink for the parser that builds a `Summary`.
 #[derive(Default)]
 pub(crate) struct Counter {
     wanted: Option<Wanted>,
     summary: Summary,
     meta: SnapshotMeta,
     bucket_records: u64,
+    /// The field names of the current hash, to detect duplicates.
     names: BTreeSet<Vec<u8>>,
     /// The digest and the length of each stub's value, if they are wanted.
     stubs: Option<Vec<(ValueDigest, u32)>>,

@@ -41,11 +41,14 @@ pub(crate) trait Sink {
     fn field(&mut self, name: &[u8], value: &[u8], last: bool) -> bool;
     /// Called after the last bucket.
     fn trailer(&mut self) {}
+    /// The number and the logical bytes of all records received, which must match the trailer.
     fn totals(&self) -> (u64, u64);
     /// Receives the raw bytes of the item that was just decoded.
     fn bytes(&mut self, _bytes: &[u8]) {}
 }
 
+/// The next item. `left` counts the remaining records of the bucket or fields of the hash, and `records` the
+/// bucket's records after that hash.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Expect {
     Header,
@@ -63,6 +66,7 @@ pub(crate) struct Parser {
     /// The offset of `buffer` in the snapshot.
     at: u64,
     hasher: blake3::Hasher,
+    /// The buckets read so far. `None` before the header.
     seen: Option<Bits>,
     has_stubs: bool,
     /// The previous key in the current bucket.

@@ -71,8 +71,10 @@ fn section(whole: &[u8]) -> Option<(usize, Option<u32>)> {
 struct Cursor {
     offset: u64,
     buffer: Vec<u8>,
+    /// The index in `buffer` that corresponds to `offset`.
     start: usize,
-    /// The section at the position, once it is parsed.
+    /// The length of the section (a bucket or the trailer) at the position, and its number if it is a bucket.
+    /// It is set by `advance`.
     section: (usize, Option<u32>),
 }
 

@@ -15,6 +15,7 @@ const RECORD_HEADER_BYTES: usize = 13;
 /// A longer record or field is cut into several pieces. They need no large buffer, and a small change rewrites only one of them.
 const PIECE_BYTES_MAX: usize = 16 << 10;
 
+/// The next piece. `records` and `fields` count those that are left in the bucket and in the hash.
 #[derive(Clone, Copy, Default)]
 enum Expect {
     #[default]

@@ -267,9 +267,11 @@ struct Scan {
     watches: Watches,
     routing: Routing,
     preamble_bytes: Vec<u8>,
+    /// The number of bytes read.
     at: u64,
     /// The number, offset and running hash of the bucket that is being read.
     bucket: Option<(u32, u64, blake3::Hasher)>,
+    /// The offset, length and digest of each complete bucket.
     buckets: SortedMap<u32, (u64, u64, Digest)>,
 }
 

@@ -1,4 +1,5 @@
-//! The hidden records that neither expire nor are flushed, such as those of the audit trail.
+//! Indexes the hidden records that neither expire nor are flushed, such as those of the audit trail. Hidden
+//! records are stored under reserved keys, which clients do not see.
 
 use super::record::Record;
 use std::collections::BTreeSet;

@@ -1,5 +1,5 @@
 //! Updates the cache of long values, and the change tracking for checkpoints, when a table changes. It also
-//! has their work between entries.
+//! has the methods that evict values and begin checkpoints between entries.
 //!
 //! A *cold* value is on disk only, and the table holds a *stub* that refers to it. A *checkpoint* here is a
 //! snapshot with stubs, and a *delta* is a checkpoint of only the changed records.
@@ -148,6 +148,8 @@ impl Table {
         }
     }
 
+    /// Caches the values that the command has loaded, or drops them for a scan, and then evicts values if the
+    /// cache is over its limit.
     #[cold]
     fn make_space(&mut self, is_scan: bool) {
         let values = self.storage.disk.as_ref().map(|(values, _)| values.clone());
@@ -186,7 +188,8 @@ impl Table {
         }
     }
 
-    /// See [`Storage::sweep`].
+    /// Evicts values while the cache is full, for about `budget` bytes of work ([`Storage::sweep`]). Returns
+    /// the remaining budget, and whether the caller should move on to the next table.
     pub fn evict(&mut self, budget: usize) -> (usize, bool) {
         if self.storage.may_evict() { self.storage.sweep(&mut self.buckets, budget) } else { (budget, true) }
     }

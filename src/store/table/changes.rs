@@ -53,6 +53,7 @@ impl Changes {
         }
     }
 
+    /// Sets the key prefixes whose changes are recorded.
     pub(crate) fn follow(&mut self, prefixes: Vec<Vec<u8>>) {
         if prefixes.is_empty() {
             *self = Changes::default();

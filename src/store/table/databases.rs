@@ -14,6 +14,7 @@ pub(crate) struct Databases(SortedMap<u8, Database>);
 struct Database {
     keys: u64,
     expiring: u64,
+    /// The number of the database's keys in each bucket.
     buckets: BTreeMap<u32, u32>,
 }
 

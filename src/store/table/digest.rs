@@ -73,8 +73,8 @@ impl Digesting {
         }
         self.mark(at);
     }
-    /// A batched, advance form of `before_change`, for records that will probably change and whose buckets
-    /// are not yet hashed.
+    /// Does the work of `before_change` in advance, for a batch of records that will probably change and
+    /// whose buckets are not yet hashed.
     pub fn before_changes(&mut self, mut places: Group<Place>, buckets: &mut Buckets, storage: &mut Storage) {
         let numbers = self.originals.take_short(&mut places, buckets);
         if self.form != Form::Whole && !places.is_empty() {
@@ -148,7 +148,8 @@ impl Digesting {
         self.form == Form::Whole && 0 < self.tree.leaves_lacking()
     }
 
-    /// Like `hash`, but the records keep the digests of their values.
+    /// Like `hash`, for the table's current buckets. It also caches the digests of long values in their
+    /// records.
     fn hash_live(
         &mut self,
         numbers: &[usize],
@@ -208,6 +209,7 @@ impl Digesting {
     }
 }
 
+/// Returns a callback that stores a bucket's hash in the tree.
 fn settle(tree: &mut Tree) -> impl FnMut(usize, blake3::Hash, usize) {
     |at, hash, len| tree.settle(at, leaf_digest(hash, len))
 }

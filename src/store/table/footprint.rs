@@ -6,7 +6,7 @@
 use super::Table;
 use super::record::{RECORD_OVERHEAD, Record};
 
-/// What the allocator adds to a block, on average.
+/// The bytes that the allocator adds to a block, on average.
 pub(crate) const ROUNDING_BYTES: usize = 8;
 /// A record's slot, in arrays that are between two thirds and four fifths full.
 const SLOT_BYTES: u64 = 33;

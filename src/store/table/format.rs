@@ -22,6 +22,11 @@
 //! field     name length u32 · value length u32 · name · value                               (in the hash's order)
 //! trailer   2 u8 · records u64 · logical bytes u64 · BLAKE3 of everything before it
 //! ```
+//!
+//! A *session* holds the last sequence number that was applied for a front end, and a *client* the last
+//! replies to a native client. *Watches* are those of `WATCH`, and *fences* are the key prefixes that the
+//! group refuses.
+//!
 //! A *separated* state stores its long values apart, on disk. Its snapshot, a *checkpoint*, has the newest
 //! magic, and a *stub* that refers to each long value. A *delta* is the magic `QUODELT1` and its base's slot
 //! u64, followed by a checkpoint that has only the changed and the removed records, and the totals of the

@@ -1,7 +1,7 @@
 //! Recognises and indexes the records that clients do not see.
 //!
 //! Those with `PREFIX` belong to *named* commands, to which a client has given an id so that they run only
-//! once.
+//! once. The *owner* of such a record is the user who has sent the commands.
 
 use super::audit::is_audit;
 use super::record::{Record, View};

@@ -17,10 +17,12 @@ pub(crate) struct Prefix {
 pub(crate) struct Journal {
     /// The buckets before this one have been copied.
     pub cursor: usize,
+    /// The keys that have changed since their bucket was copied.
     pub dirty: BTreeSet<Box<[u8]>>,
     /// The approximate memory of `dirty`.
     pub dirty_bytes: usize,
-    /// The collections with pages whose edits are sent one by one.
+    /// The collections with pages whose edits are sent one by one, and how much of each of their trees has
+    /// been copied.
     pub followed: SortedMap<Box<[u8]>, [Prefix; TREES_MAX]>,
 }
 
@@ -32,6 +34,7 @@ impl Journal {
         self.note(place, key);
     }
 
+    /// Marks the key as dirty if its bucket has been copied.
     #[inline(never)]
     pub fn note(&mut self, place: Place, key: &[u8]) {
         let is_internal = key.starts_with(chunks::PREFIX) || audit::is_audit(key);

@@ -25,7 +25,8 @@ pub(super) fn sort(records: &mut [&Record]) {
     sort_from(records, 0, 4);
 }
 
-/// Sorts records whose keys are equal in their first `start` bytes.
+/// Sorts records whose keys are equal in their first `start` bytes. After `rounds` levels of recursion, it
+/// compares whole keys.
 fn sort_from(records: &mut [&Record], start: usize, rounds: u32) {
     if !(ABBREVIATED_MIN..=INDEX_MAX).contains(&records.len()) || rounds == 0 {
         return records.sort_unstable_by_key(|record| record.key());

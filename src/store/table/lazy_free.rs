@@ -1,5 +1,5 @@
 //! A queue of data that has left the state but still takes memory. It is freed in bounded steps, so that
-//! `FLUSHALL` causes no pause.
+//! `FLUSHALL` causes no pause. The `bury_` methods queue data, or drop it at once if it is small.
 
 use super::bucket::Buckets;
 use super::deadlines::Deadlines;

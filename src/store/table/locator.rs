@@ -3,7 +3,8 @@
 use super::record::Record;
 use crate::table::{Place, Table};
 
-/// Above the length of any hidden key, so no page that the command creates can be mistaken for the record.
+/// A key up to this length is always compared. It exceeds the length of any hidden key, so no page that the
+/// command creates can be mistaken for a record that is recognised by its key's length.
 const COMPARED_BYTES_MAX: usize = 1024;
 
 /// A locator is valid until another client key is written.
@@ -11,7 +12,8 @@ const COMPARED_BYTES_MAX: usize = 1024;
 pub(crate) struct Locator<'k> {
     pub key: &'k [u8],
     pub place: Place,
-    /// The key is long, and no other key with its hash has its length. Search indexes have then been told of the change in advance.
+    /// Whether the record can be recognised by its key's length, because the key is long and no other key
+    /// with its hash has that length. Search indexes have then been told of the change in advance.
     is_known_by_length: bool,
 }
 

@@ -148,9 +148,10 @@ pub(super) struct Table {
     usage: Usage,
     /// Invariant: counts exactly the keys outside database 0.
     pub databases: databases::Databases,
-    /// Invariant: lists exactly the hidden records of commands that clients have named for deduplication.
+    /// Invariant: lists exactly the hidden records of `ONCE`, which deduplicates commands, and of the audit
+    /// trail.
     hidden: Hidden,
-    /// Invariant: counts exactly the references in the records.
+    /// The index of the chunks of large values. Invariant: counts exactly the references in the records.
     blobs: Index,
     /// Invariant: lists exactly the records that have a timer.
     timers: Timers,
@@ -159,8 +160,9 @@ pub(super) struct Table {
     /// Set while a resize copies the table. `clear` ends it.
     pub journal: Option<Box<journal::Journal>>,
     pub storage: Storage,
-    /// `None` if the next checkpoint must be full.
+    /// The changes since the last snapshot. `None` if the next snapshot must be a full one.
     delta: Option<Box<delta::Delta>>,
+    /// The old records that a rollback to a savepoint needs.
     undo: undo::Undo,
 }
 
@@ -325,7 +327,8 @@ impl Table {
             - self.blobs.retired_bytes()
             - self.pages.orphan_bytes()
     }
-    /// A hint, which differs between replicas: reading all documents could take long.
+    /// Whether reading all documents for a search index could take long. It is only a hint, and differs
+    /// between replicas.
     #[inline]
     pub fn may_have_many_documents(&self) -> bool {
         self.has_fields && (1 << 20) < self.memory
@@ -441,6 +444,8 @@ impl Table {
         }
         true
     }
+    /// Applies `change` to the record at `place` that `which` accepts, and updates all derived state.
+    /// `is_noted` is as in `update_where`.
     #[inline(always)]
     fn change<R>(
         &mut self,
@@ -676,6 +681,7 @@ impl Table {
         self.journal = None;
         self.delta = None;
     }
+    /// Empties the table after a running digest or snapshot has read each bucket.
     fn clear_each(&mut self) {
         while let Some(at) = self.used.first() {
             self.used.remove(at);
@@ -694,6 +700,8 @@ impl Table {
         let empty = Buckets::new(self.bits());
         std::mem::replace(&mut self.buckets, empty)
     }
+    /// Empties the table by handing its buckets over to a running digest or snapshot, and then to the drop
+    /// queue or a savepoint.
     fn clear_at_once(&mut self) {
         self.used = Bits::new(self.bucket_count());
         let buckets = Arc::new(self.take_buckets());
@@ -726,8 +734,8 @@ impl Table {
         if self.drop_queue.is_empty() { 0 } else { self.drop_queue.step(count, &mut self.storage) }
     }
 
-    /// Divides the buckets into `shares` parts, and makes the next digest hash part `share` even if it was
-    /// not written. Returns whether any bucket of that part is in use.
+    /// Divides the buckets into `shares` subsets, and makes the next digest hash subset number `share` even
+    /// if it was not written. Returns whether any bucket of that subset is in use.
     pub fn rehash(&mut self, share: usize, shares: usize) -> bool {
         let mut is_any = false;
         self.digesting.distrusted[0] = Some((share, shares));
@@ -853,7 +861,8 @@ impl Table {
     #[inline(never)]
     fn preserve(&mut self, at: usize, mark: Option<u32>) {
         self.digesting.before_change(at, &mut self.buckets, &mut self.storage, mark);
-        // The checkpoint in progress may leave the flags of these records set.
+        // The snapshot in progress may leave the `CHANGED` flags of these records set, so the next delta must
+        // visit the bucket.
         self.delta.iter_mut().for_each(|delta| _ = delta.buckets.insert(at));
         for saving in [&mut self.export, &mut self.saving].into_iter().flatten() {
             saving.before_change(at, &self.buckets, &mut self.storage, mark);

@@ -1,4 +1,5 @@
-//! The fields of a model's record. Little endian, no padding.
+//! The record format of a *model*, a key that collects one vector from each worker per *round*, and
+//! aggregates them for distributed training. Little endian, no padding.
 //!
 //! ```text
 //! "m"               timer u64 · open round u64 · aggregated rounds u64 · opened at u64 · dimension u32 · workers u16 · faulty u16
@@ -8,7 +9,9 @@
 //! "meta"            0 u8 · the bytes of the META option               (so that it cannot pass for a reference)
 //! "r" · round u64   first vector at u64 · digest 32 · for each worker: fingerprint 16 · lag + 1 u8 · distance f64 · weight f64
 //! ```
-//! Zeros stand for an absent value. `vectors` has the other fields.
+//!
+//! The names are those of the options of `MODEL.CREATE`. Zeros stand for an absent value. `vectors` has the
+//! other fields.
 
 use super::fields::{FIELD_OVERHEAD, Fields};
 use super::record::{Kind, Record, View};
@@ -31,10 +34,14 @@ const RETAINED: u64 = 8;
 pub(crate) struct Settings {
     pub dimension: usize,
     pub workers: usize,
+    /// How the vectors of a round are aggregated.
     pub method: Pipeline,
+    /// The learning rate. Without one, the parameters never change.
     pub rate: Option<f32>,
     pub momentum: Option<f32>,
+    /// The time after which a round closes without the vectors of up to `faulty` workers.
     pub deadline_ms: Option<u32>,
+    /// How many rounds late or early a vector may be pushed.
     pub staleness: u64,
     /// Only native clients may push.
     pub is_native_only: bool,
@@ -132,7 +139,7 @@ impl Settings {
     }
 }
 
-/// `None` unless the record is a model.
+/// The memory that a model reserves. `None` unless the record is a model.
 #[inline]
 pub(crate) fn reservation(record: &Record) -> Option<Reservation> {
     let View::Object(Kind::Model, fields) = record.cached_view()? else { return None };

@@ -36,6 +36,8 @@ type Records<'a> = SmallVec<[&'a Record; 4 * GROUP_LEN]>;
 /// Takes the number and the records of a bucket, and returns whether to go on.
 type Visit<'a> = &'a mut dyn FnMut(usize, &mut [&Record]) -> bool;
 
+/// Whether the buckets around this one are *short*: they have so few records that reading a whole bucket is
+/// cheaper than keeping copies.
 #[inline]
 fn is_short(buckets: &Buckets, at: usize) -> bool {
     (buckets.mean_len(at as u32) as usize) < SHORT_MAX
@@ -109,9 +111,11 @@ impl Originals {
         }
     }
 
-    /// Visits the records that these buckets had before the changes. Only the first visit of a bucket is valid.
+    /// Visits the records that these buckets had before the changes. Only the first visit of a bucket is
+    /// valid.
     ///
-    /// Short buckets are looked up together, so that their cache misses overlap. A long one is enough for a loop of its own.
+    /// Short buckets are looked up together, so that their cache misses overlap. A long bucket has enough
+    /// records to be prefetched by itself.
     pub fn read(&mut self, numbers: &[usize], buckets: &Buckets, visit: Visit<'_>) {
         let (mut records, mut ends) = (Records::new(), Group::new());
         for at in numbers {

@@ -65,7 +65,8 @@ pub(crate) fn word<T>(value: &T) {
     line(std::ptr::from_ref(value).addr());
 }
 
-/// What the commands of a group will touch, in their order. Requesting all lines at once would wait for most of them.
+/// The memory that the commands of a group will touch, in their order. It is prefetched one command at a
+/// time, because the processor would stall if all lines were requested at once.
 #[derive(Default)]
 pub(crate) struct Upcoming {
     ranges: Group<Lines>,
@@ -88,7 +89,7 @@ impl Upcoming {
     }
 }
 
-/// What is known of a command's first argument before the command runs.
+/// The table slot and the memory of the record that a command's first argument names.
 #[derive(Clone, Copy, Default)]
 struct Found {
     slot: usize,

@@ -8,7 +8,8 @@ use std::ops::Range;
 const WINDOW_BYTES: usize = 1 << 20;
 const WINDOW_RECORDS: usize = 4096;
 
-/// What a scan reads besides the buckets. Each has a window of its own.
+/// The lists of records that a scan can read in order, apart from the buckets. Each has its own read-ahead
+/// window.
 #[derive(Clone, Copy)]
 pub(crate) enum Sequence {
     Records,
@@ -93,6 +94,7 @@ impl ReadAhead {
         self.note(readiness)
     }
 
+    /// Records the state of the reads, and returns whether the scan can go on.
     fn note(&mut self, readiness: Readiness) -> bool {
         self.is_waiting = readiness == Readiness::Waiting;
         self.failure = if let Readiness::Failed(why) = readiness { Some(why) } else { None };

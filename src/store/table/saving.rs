@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 /// Bytes of a chunk; the last may be shorter.
 pub(crate) const CHUNK_BYTES: usize = 128 << 10;
+/// The most chunks in `Saving::taken`.
 const TAKEN_MAX: usize = 16;
 
 /// What a snapshot holds.
@@ -73,6 +74,7 @@ struct Early {
 /// A snapshot in progress.
 pub(crate) struct Saving {
     content: Content,
+    /// Whether the buckets must be output in order, because the table's values can be on disk.
     pub is_ordered: bool,
     pub read_ahead: ReadAhead,
     saved: Bits,
@@ -150,8 +152,8 @@ impl Saving {
             self.write(&[at], buckets, storage, usize::MAX);
         }
     }
-    /// A batched, advance form of `before_change`, for records that will probably change and whose buckets
-    /// are not yet saved.
+    /// Does the work of `before_change` in advance, for a batch of records that will probably change and
+    /// whose buckets are not yet saved.
     pub fn before_changes(&mut self, mut places: Group<Place>, buckets: &mut Buckets, storage: &mut Storage) {
         if canary::on(Canary::SaveAfterChange) || self.is_ordered && matches!(self.content, Content::Whole) {
             return;
@@ -170,6 +172,7 @@ impl Saving {
             self.write_early(&numbers, buckets, storage);
         }
     }
+    /// Writes these buckets to the buffer `early`, where they wait for their turn.
     fn write_early(&mut self, numbers: &[usize], live: &mut Buckets, storage: &mut Storage) {
         let (count, marks) = (self.buckets, self.marks_of(numbers));
         let new =

@@ -45,9 +45,10 @@ pub(crate) struct Storage {
     pub(super) excess: Excess,
     /// This table's current contribution to the shard's total of cached bytes.
     published_bytes: u64,
-    /// The references that records have given up since `retire`.
+    /// The references to stored values that records have dropped since the last `retire`.
     released: Vec<ValueDigest>,
-    /// What was loaded through a shared reference to the table, by the address of its stub's key.
+    /// The cold values that commands have loaded through a shared reference to the table, by the address of
+    /// their stub's key.
     loaded: FrozenMap<usize, Box<Record>>,
     /// The logical bytes that have entered `loaded` since it was last emptied.
     loaded_bytes: Cell<u64>,
@@ -117,6 +118,7 @@ impl Storage {
         let growth_max = self.disk.as_ref().map_or(u64::MAX, |(values, _)| values.slack_bytes.get() / 2);
         self.relief_at = self.cached_bytes.saturating_add(growth_max);
     }
+    /// Whether the running command has loaded or written so much that it must evict values.
     #[inline(always)]
     pub fn needs_relief(&self) -> bool {
         self.relief_at < self.cached_bytes + self.loaded_bytes.get()

@@ -75,7 +75,8 @@ impl Undo {
         0 < self.depth
     }
 
-    /// Returns whether the key needs an entry, which must then be added next.
+    /// Returns whether the key needs a journal entry, because it has none since the last savepoint. The
+    /// caller must then add that entry next.
     #[inline(never)]
     fn claim(&mut self, place: Place, key: &[u8]) -> bool {
         let Undo { index, entries, bytes, .. } = self;
@@ -97,6 +98,7 @@ impl Undo {
         self.bytes.len() - key.len()..self.bytes.len()
     }
 
+    /// A stub to keep instead of the record, if the record is long and the journal is already large.
     fn stub_of(&self, record: &Record, storage: &mut Storage) -> Option<Record> {
         let bytes_max = if record.has(STORED) { COPIED_BYTES_MAX } else { UNSTORED_BYTES_MAX };
         let is_large = bytes_max < self.bytes.len() + self.record_bytes;
@@ -249,7 +251,7 @@ impl Table {
         }
         self.watches.undo(to.watches);
         // Keep an undone release only if the chunk is still unreferenced. A chunk that merely has unused
-        // bytes at its end must not get a hold.
+        // bytes at its end must not get a hold, which keeps deleted values for readers.
         let released = [&self.undo.released[to.released..], &self.blobs.recent_mut().released[..]].concat();
         let remains = |(at, chunk): &(usize, u64)| *at < to.uncollected || self.blobs.is_retired(*chunk);
         self.blobs.recent_mut().released =

@@ -85,9 +85,11 @@ pub(crate) struct Usage {
     families: Vec<Family>,
     /// The shapes whose families have too many members.
     crowded: SortedSet<Shape>,
+    /// The size of the keys without a deadline, if that is tracked.
     lasting: Option<u64>,
     /// The sum of each prefix, and the last `selection` that included it.
     sums: BTreeMap<Vec<u8>, (Sum, u64)>,
+    /// Counts the calls of `select`.
     selection: u64,
     /// The sum over the selected prefixes, so that the steps of a script or transaction need not add them up.
     selected: Sum,
@@ -96,6 +98,7 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
+    /// Whether the sums of all these prefixes are known.
     pub fn tracks(&self, prefixes: &[Vec<u8>]) -> bool {
         prefixes.iter().all(|prefix| self.knows(prefix))
     }

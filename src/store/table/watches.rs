@@ -41,8 +41,10 @@ type Owner = (u8, u8, u32);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Watch {
+    /// The incarnation of the connection's node.
     boot: u64,
     token: u64,
+    /// The time of its last `WATCH`.
     since: Stamp,
     /// When the first of its keys expires; `u64::MAX` for never. An expired key can stay in the table for a while.
     deadline: Stamp,

@@ -2,6 +2,7 @@
 
 use quorate_resp::blob::Reference;
 
+/// The work of looking up one key or chunk.
 pub(crate) const LOOKUP: u64 = 32;
 
 /// The work of copying or comparing contiguous bytes.

@@ -166,8 +166,8 @@ fn errors_that_redis_has_too_stop_nothing() {
     assert_eq!(store.len(), 3);
 }
 
-/// Runs commands that each execute `SET done 1` and then exceed a limit. Returns how many of them have left
-/// that key.
+/// Runs commands that each execute `SET done 1` and then exceed a limit. Returns after how many of them the
+/// key `done` exists.
 fn halves_left(level: u64) -> usize {
     let budget = "EVAL \"redis.call('SET', 'done', 1) pcall(string.rep, 'x', 2^30) while true do end\" 0";
     let reads = [&["SET done 1"][..], &["GET long"; 600]].concat();

@@ -30,7 +30,7 @@ fn cache_at(level: u64, eviction: Eviction) -> Store {
     store
 }
 
-/// One replica writes no replies, and often restarts from its snapshot.
+/// One of the replicas writes no replies, and often restarts from its snapshot.
 #[test]
 fn replicas_evict_the_same_keys_and_keep_what_the_policy_values() {
     let levels = [level::METERING, level::CAPACITY];

@@ -24,7 +24,8 @@ fn strings(reply: &str) -> Vec<String> {
     reply.split('"').skip(1).step_by(2).map(String::from).collect()
 }
 
-/// A store at 1000 ms. From 1001 ms on, its next 50 entries are busy freeing other fields, so those of a test stay stored.
+/// A store at 1000 ms. From 1001 ms on, its next 50 entries are busy freeing other expired fields, so a
+/// test's own expired fields stay stored.
 fn behind_with_purging() -> Store {
     let mut store = Store::new(OPTIONS);
     at(&mut store, 1000, "HSET backlog stays 1");

@@ -353,7 +353,8 @@ fn the_formats_are_stable() {
     assert_eq!(found, include_str!("named.hex"));
 }
 
-/// A resize decides whether a large command is staged, or reaches the record whole through a coordinator.
+/// The number of partitions, which a resize changes, decides whether a large command is uploaded in chunks
+/// (staged), or arrives whole through a transaction's coordinator.
 #[test]
 fn a_retry_is_recognised_whether_or_not_its_values_are_staged() {
     let value = "v".repeat(CHUNK_BYTES + 1);

@@ -1,4 +1,4 @@
-//! Version histories against the ancestry that their parents define.
+//! Tests the version vectors of `VERSION.*` histories against the ancestry that the versions' parents define.
 
 use super::support::{OPTIONS, call};
 use super::transactions::{restore, snapshot, transferred};

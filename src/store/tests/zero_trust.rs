@@ -1,4 +1,5 @@
-//! Batches that a compromised node or a restricted native client can put into the log of a zero-trust group.
+//! Tests that a zero-trust group refuses the batches that a compromised node or a restricted native client
+//! can put into its log.
 
 use super::fences::{catalog, key, operator, store_of};
 use super::support::entry_after;

@@ -1,4 +1,5 @@
-//! The values whose stored copies are damaged, until the host has replaced them.
+//! Tracks the long values whose copies on disk are damaged, until the node has replaced them with intact
+//! ones.
 
 use super::{Location, Row, ValueDigest, Values};
 use bytes::Bytes;
@@ -92,6 +93,7 @@ impl Values {
         );
     }
 
+    /// Like `replace`, with the lock held. It does nothing unless the value is marked as damaged.
     pub(super) fn replace_locked(
         &self,
         inner: &mut super::Inner,

@@ -87,7 +87,9 @@ pub trait Files: Send + Sync {
 pub struct Counters {
     /// Long values that commands found in memory, while their group had others on disk only.
     pub hits: SharedCounter,
+    /// Prefetching reads that have ended.
     pub cold_reads: SharedCounter,
+    /// Reads that were not prefetched, so that a command waited for the disk.
     pub blocking_reads: SharedCounter,
     pub read_bytes: SharedCounter,
     pub failed_reads: SharedCounter,
@@ -113,6 +115,7 @@ pub struct Values {
     /// 1 if peers can supply values that are missing at startup. Damaged values are then removed from their
     /// segment's index before the node stops.
     pub unlists_on_failure: SharedCounter,
+    /// 1 while disk space is low.
     is_disk_short: SharedCounter,
     cached_bytes: SharedCounter,
     /// The amount by which the cache may exceed its limit because a group has just begun to use this storage.
@@ -129,6 +132,7 @@ struct Inner {
     index: Index,
     segments: Segments,
     groups: SortedMap<GroupId, Retention>,
+    /// The values that are being prefetched, or have been.
     staging: reads::Staging,
     damage: damage::Damage,
 }
@@ -147,6 +151,7 @@ struct Retention {
 }
 
 impl Retention {
+    /// Undoes `Values::DROPPED`, because the group is on the node again.
     fn revive(&mut self) {
         if self.oldest == Values::DROPPED {
             self.oldest = Slot::ZERO;
@@ -228,6 +233,7 @@ impl Values {
             self.counters.excess_bytes_max.set(excess);
         }
     }
+    /// Raises `allowance`.
     pub(crate) fn allow(&self, bytes: u64) {
         self.allowance.add(bytes);
     }
@@ -308,7 +314,8 @@ impl Values {
         }
     }
 
-    /// Like `retire`, for the references that were taken for the checkpoint of `slot`. They last until a later one is the oldest.
+    /// Like `retire`, for the references that were taken for the checkpoint of `slot`. They last until the
+    /// oldest checkpoint that is kept is a later one.
     pub fn hold_for(&self, group: GroupId, slot: Slot, digests: &[ValueDigest]) {
         self.inner().groups.entry(group).or_default().revive();
         if !digests.is_empty() {
@@ -385,7 +392,8 @@ impl Values {
         self.ask_replicas(group, digest).ok_or(failure.1)
     }
 
-    /// Like `get`, for a command that has begun. A failure raises [`Unreadable`] if the command `can_be_undone`, and else stops the node.
+    /// Like `get`, for a command that has begun. A failure raises [`Unreadable`] if the command
+    /// `can_be_undone`, and otherwise stops the node.
     pub(crate) fn require(&self, group: GroupId, digest: &ValueDigest, can_be_undone: bool) -> Bytes {
         let staged = self.inner().staging.get(self.fingerprint(group, digest));
         staged.unwrap_or_else(|| {
@@ -400,7 +408,7 @@ impl Values {
         })
     }
 
-    /// See [`Files::write`].
+    /// Makes the full batches durable or, with `all`, every batch. Blocks ([`Files::write`]).
     pub fn write_now(&self, all: bool) -> io::Result<()> {
         let _turn = self.writing.lock();
         self.files.write(self, all)

@@ -32,6 +32,7 @@ pub struct Read {
     tries: usize,
 }
 
+/// A value that is being read or has arrived, and how many `Reads` want it.
 struct Staged {
     fingerprint: Fingerprint,
     users: u32,
@@ -40,6 +41,7 @@ struct Staged {
     result: Option<Result<Bytes, String>>,
 }
 
+/// The prefetched values of a shard.
 #[derive(Default)]
 pub(super) struct Staging {
     values: HashTable<Staged>,
@@ -70,6 +72,7 @@ impl Staging {
 #[derive(Default)]
 pub struct Reads {
     values: Option<Arc<Values>>,
+    /// The values that stay in memory until this is dropped.
     held: SortedSet<Fingerprint>,
     /// The values that had not arrived at the last check.
     awaited: Vec<Fingerprint>,
@@ -89,6 +92,7 @@ impl Reads {
         self.hold(values, (group, digest), true);
     }
 
+    /// Asks for a value, unless `may_grow` is false, and returns whether it has arrived.
     fn hold(
         &mut self,
         values: &Arc<Values>,

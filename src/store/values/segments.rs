@@ -1,5 +1,9 @@
 //! Tracks the segments, the append-only files of long values: the data that waits to be written, how much of
 //! each is live, and which to garbage-collect.
+//!
+//! A value is *live* while a key or a snapshot refers to it, and *dead* afterwards. Each segment has an index
+//! on disk, with one [`Row`] for each value. *Collecting* a segment moves its live values to the newest
+//! segment, so that its file can be deleted. Punching holes into a file frees dead values in place.
 
 use super::index::{Fingerprint, Fingerprints, PREFETCHED_MAX, TABLES};
 use super::{Inner, Location, ValueDigest, Values};
@@ -220,7 +224,7 @@ impl Values {
     pub fn segments_with_garbage(&self) -> Vec<u32> {
         let segments = &mut self.inner().segments;
         segments.close_segment();
-        // Holes are not counted to the byte.
+        // The size of the holes is approximate, so a segment with holes may still have dead bytes.
         let has_garbage = |Segment { space, hole_bytes, .. }: &Segment| {
             space.live_bytes == 0 || space.live_bytes < space.bytes + hole_bytes
         };

@@ -65,7 +65,7 @@ fn a_paused_leader_serves_no_old_lease_read_and_a_wrong_clock_turns_leases_off()
     lease.send(&["GET", "k"]).expect("the socket takes it");
     cluster.signal(paused, libc::SIGCONT);
     let reply = lease.reply().expect("the node answers");
-    assert!(reply == Reply::bulk("new") || reply.is_put_off(), "{reply:?}");
+    assert!(reply == Reply::bulk("new") || reply.is_temporary_error(), "{reply:?}");
 
     cluster.stop(other);
     cluster.flags[other - 1] = vec!["--clock-skew=3600s".to_string()];
@@ -100,7 +100,7 @@ fn the_last_node_serves_stale_reads_of_every_group_that_it_is_a_member_of() {
     }
     connect(&cluster, 1, "BOUNDED 1").ask_until("GET b:k", |reply| reply.is_error("STALE"));
     let mut local = connect(&cluster, 1, "LOCAL");
-    assert!(local.call("GET far:k").is_put_off());
+    assert!(local.call("GET far:k").is_temporary_error());
     await_reply(&mut local, "EXISTS k1", &Reply::Integer(1));
     local.ask_until("TTL k1", |reply| matches!(reply, Reply::Integer(3000..=3600)));
 
@@ -125,5 +125,5 @@ fn a_learner_serves_every_mode_and_the_stale_ones_without_any_voter() {
     for mode in ["BOUNDED 3600000", "LOCAL"] {
         assert_eq!(connect(&cluster, 2, mode).call("GET k"), Reply::bulk("v"), "{mode}");
     }
-    assert!(connect(&cluster, 2, "LEASE").call("GET k").is_put_off());
+    assert!(connect(&cluster, 2, "LEASE").call("GET k").is_temporary_error());
 }

@@ -103,7 +103,10 @@ fn no_increment_is_lost_while_the_leader_fails(mut cluster: Cluster) {
     assert!((done..=done + unknown).contains(&value), "{value} after {done} and {unknown} unknown");
     idle.raw(b"MULTI\r\nPING\r\nEXEC\r\n").unwrap();
     let reply = (0..3).map(|_| idle.reply().unwrap()).last().unwrap();
-    assert!(reply == Reply::Array(vec![Reply::Simple("PONG".into())]) || reply.is_put_off(), "{reply:?}");
+    assert!(
+        reply == Reply::Array(vec![Reply::Simple("PONG".into())]) || reply.is_temporary_error(),
+        "{reply:?}"
+    );
 }
 
 #[test]

@@ -1,5 +1,6 @@
-//! The continuous backup: shipping under faults, and the three kinds of restore. `s3` has the tests with a bucket, `ends` those
-//! of stops, and `losses` those with a destination that loses objects.
+//! Tests the continuous backup: *shipping* (uploading the log and checkpoints) under faults, and the three
+//! kinds of restore. `s3` has the tests with a bucket, `ends` those that stop the backup, and `losses` those
+//! with a destination that loses objects.
 
 mod ends;
 mod losses;
@@ -18,7 +19,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 use std::time::{Duration, UNIX_EPOCH};
 
-/// The key with which the harness finds out that a cluster serves.
+/// The number of keys that the harness itself writes to find out that a cluster serves.
 const PROBE: usize = 1;
 
 fn now_ms() -> u64 {
@@ -53,7 +54,7 @@ fn await_shipped(cluster: &Cluster) -> Value {
     )
 }
 
-/// It does not compress.
+/// Returns random text that compresses poorly.
 fn noise(prng: &mut Prng, bytes: usize) -> String {
     (0..bytes).map(|_| char::from(b'0' + prng.below(64) as u8)).collect()
 }
@@ -235,7 +236,7 @@ fn an_absent_directory_costs_a_gap_and_retention_deletes_only_what_is_old() {
     let are_gone = || {
         count += 1;
         assert_eq!(cluster.served(1, format!("SET early {count}")), Reply::ok());
-        // A chain ends when much has changed.
+        // A large change ends the chain of delta checkpoints, so that the old ones can be deleted.
         write(if count % 20 == 0 { 100 } else { 0 });
         oldest.iter().flatten().all(|path| !path.exists())
     };

@@ -34,7 +34,7 @@ fn missing_damaged_and_unreachable_objects_are_told_apart_and_no_part_passes_for
     write("second");
     write("third");
     cluster.ctl_ok("backup checkpoint");
-    // Only a log that has passed the checkpoint can stand in for it.
+    // The log can replace a lost checkpoint only if it has been shipped beyond it.
     await_shipped(&cluster);
     cluster.kill_all();
     let (copy, flags) = (here.join("b"), "--nodes 1 --segment-bytes 4MiB");

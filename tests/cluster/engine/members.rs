@@ -109,7 +109,7 @@ fn threshold_keys_are_dealt_for_the_initial_members_and_for_an_added_node() {
     let engines = cluster(&config, &ids[..4]);
     block_on(engines[1].propose(set("k", 1), "c")).unwrap();
 
-    // No dealing exists for the members that this node names.
+    // There are no threshold keys for the members that this node names.
     let added = started(ConsensusEngine::new(config), &ids[4], &ids[..2]);
     eventually(&engines[1], |engine| engine.get_metrics().connected_peers.len() == 3);
     assert_eq!(block_on(engines[1].add_node(&ids[4])), Ok(true));

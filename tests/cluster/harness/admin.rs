@@ -37,7 +37,8 @@ impl Cluster {
     pub fn poll(&self, node: usize, path: &str) -> Value {
         self.http_get(node, path).and_then(|(_, text)| serde_json::from_str(&text).ok()).unwrap_or_default()
     }
-    /// Waits until every running node knows a leader. Unlike `await_leader` it needs no write, which a group below level 5 refuses.
+    /// Waits until every running node knows a leader. Unlike `await_leader` it needs no write, which a group
+    /// below feature level 5 refuses.
     pub fn await_election(&self) {
         for node in self.running() {
             await_true(

@@ -47,11 +47,11 @@ impl Reply {
         matches!(self, Reply::Error(text) if text.starts_with(prefix))
     }
     /// Whether this is a temporary error: there is no leader, the node is behind, or the outcome is unknown.
-    pub fn is_put_off(&self) -> bool {
+    pub fn is_temporary_error(&self) -> bool {
         ["INDETERMINATE", "CLUSTERDOWN", "TRYAGAIN"].iter().any(|prefix| self.is_error(prefix))
     }
     pub fn is_served(&self) -> bool {
-        !self.is_put_off() && !self.is_error("LOADING")
+        !self.is_temporary_error() && !self.is_error("LOADING")
     }
 }
 
@@ -90,7 +90,7 @@ impl Client {
     }
     /// Repeats a command while it gets a temporary error.
     pub fn ask(&mut self, command: impl Argv) -> Reply {
-        self.ask_until(command, |reply| !reply.is_put_off())
+        self.ask_until(command, |reply| !reply.is_temporary_error())
     }
     /// Repeats a command while it gets a temporary error or `LOADING`.
     pub fn served(&mut self, command: impl Argv) -> Reply {
@@ -140,7 +140,7 @@ impl Cluster {
         await_some(|| ask().filter(&is_final), || format!("node {node} answers {}", what()))
     }
     pub fn ask(&self, node: usize, command: impl Argv) -> Reply {
-        self.ask_until(node, command, |reply| !reply.is_put_off())
+        self.ask_until(node, command, |reply| !reply.is_temporary_error())
     }
     pub fn served(&self, node: usize, command: impl Argv) -> Reply {
         self.ask_until(node, command, Reply::is_served)

@@ -1,4 +1,5 @@
-//! The safety verifier in running nodes: it is silent while they are correct, and each check fires on its canary.
+//! Tests the safety verifier in running nodes: it is silent while they are correct, and each of its checks
+//! fires on the matching canary (a deliberate bug).
 
 use crate::cluster::harness::{Cluster, Reply, await_true};
 use crate::cluster::load::Load;

@@ -21,7 +21,7 @@ fn restore(cluster: &Cluster, class: &str) -> Value {
     quorate_in(&cluster.dir, format!("{RESTORE} {class} --yes -o json")).json()
 }
 
-/// The catalog stays as it is.
+/// Asserts that the command is refused with this message, and that the catalog stays as it is.
 #[track_caller]
 fn refused(cluster: &Cluster, args: &str, expected: &str) {
     let version = || cluster.ctl_ok("groups list")["version"].clone();

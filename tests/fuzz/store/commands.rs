@@ -16,7 +16,7 @@ const BYTES_MAX: u64 = 4 << 20;
 
 #[derive(Default)]
 struct Connection {
-    /// Of the latest `WATCH`, or 0.
+    /// The token of the latest `WATCH`, or 0.
     token: u64,
     transaction: Option<Vec<u8>>,
 }

@@ -1,6 +1,7 @@
-//! The targets for what the store parses and executes. Each runs its input on two `replicas`.
+//! The fuzz targets for what the store parses and executes. Each runs its input on two `replicas`.
 //!
-//! The first byte of an input chooses their mode. In the rest, `` `3:a#` `` stands for `a0a1a2`, so that a short input can be wide or deep.
+//! The first byte of an input chooses their mode (`Replicas::new`). In the rest,
+//! `` `3:a#` `` stands for `a0a1a2`, so that a short input can be wide or deep.
 
 mod commands;
 mod languages;

@@ -13,12 +13,13 @@ const ORIGIN: Origin = Origin { node: NodeId(1), lane: 0, boot: 1 };
 pub const START: Stamp = Stamp(1_000_000);
 
 pub struct Replicas {
-    /// It serves the client, prepares searches in steps, and does its background work after each entry.
+    /// The replica that serves the client, prepares searches in steps, and does its background work after
+    /// each entry.
     serving: Store,
-    /// It does none of that, and is replaced by snapshots.
+    /// The replica that only applies entries. `restore` replaces it with one loaded from its snapshot.
     silent: Store,
     first_level: u64,
-    /// Both reply to entries, as in a Byzantine-tolerant group.
+    /// Whether both replicas reply to entries, as in a Byzantine-tolerant group.
     compares_replies: bool,
     flags: u8,
     pub memory_mib_max: u32,

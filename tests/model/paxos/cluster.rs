@@ -1,4 +1,5 @@
-//! The model of three Paxos nodes and their network: its states, events and properties.
+//! The model of three Paxos nodes and their network: its states, events and properties. `alpha` is the
+//! pipelining window of "Paxos Made Simple".
 
 use super::super::explore::{Model, Property};
 use super::node::{Core, Effects, Mail, NODES, Node, Value};
@@ -258,7 +259,7 @@ impl<C: Core> Model for Cluster<C> {
         (!is_slow || last.writing() < state.writing()).then_some(state)
     }
 
-    fn tell(&self, state: &State<C>) -> String {
+    fn describe(&self, state: &State<C>) -> String {
         let mail = state.mail.iter().map(|mail| format!("  {}>{} {:?}\n", mail.from, mail.to, mail.message));
         format!(
             "{}  proposed {:?}\n  committed {:?}",

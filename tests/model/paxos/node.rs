@@ -63,13 +63,14 @@ impl Value {
 /// The durable state that a restart would read, without overwritten records.
 #[derive(Clone, Default)]
 struct Disk {
-    /// The generation of the member id.
+    /// How many member ids had this node's position before its current one. A wipe raises it.
     generation: u32,
     promised: Ballot,
     promises: BTreeMap<Slot, Ballot>,
     accepted: BTreeMap<Slot, (Ballot, Entry)>,
     commit: Slot,
-    /// Every acceptance that was ever durable. Those of a later generation do not count, because it is not a member.
+    /// Every acceptance that was ever durable. Those made after a wipe do not count, because the node is then
+    /// not a member.
     votes: BTreeSet<(Ballot, Value)>,
 }
 
@@ -179,7 +180,7 @@ impl<C: Core> Node<C> {
         }
         self.core.check();
         self.drain(&mut effects);
-        self.draw();
+        self.update_hash();
         effects
     }
     /// Makes all pending writes durable.
@@ -198,8 +199,8 @@ impl<C: Core> Node<C> {
         Node::start(self.id, self.alpha, disk)
     }
 
-    /// The node loses its disk, and returns as the next generation of its position, which no membership lists
-    /// yet.
+    /// The node loses its disk, and returns with the next member id of its position, which no membership
+    /// lists yet.
     pub fn wipe(&self) -> Node<C> {
         let (generation, votes) = (self.disk.generation + 1, self.disk.votes.clone());
         Node::start(self.id, self.alpha, Disk { generation, votes, ..Disk::default() })
@@ -232,7 +233,7 @@ impl<C: Core> Node<C> {
         }
     }
 
-    fn draw(&mut self) {
+    fn update_hash(&mut self) {
         let (mut to, disk) = (DefaultHasher::new(), &self.disk);
         self.core.hash_state(&mut to);
         (disk.generation, disk.promised, &disk.promises, disk.commit, &disk.votes).hash(&mut to);

@@ -1,4 +1,4 @@
-//! Single paths through the model, for bugs that are too deep for the gate's bounds and too rare for random
+//! Single paths through the model, for bugs that are too deep for the default bounds and too rare for random
 //! seeds.
 
 use super::super::explore::Model;

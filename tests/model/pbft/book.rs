@@ -139,8 +139,9 @@ impl Book {
         step
     }
 
-    /// Interns the replica's current state and the messages that it has sent.
-    fn enter(&mut self, mut host: SimReplica, now: Instant, slandered: bool) -> Step {
+    /// Interns the replica's current state and the messages that it has sent. `had_accused_correct` says that
+    /// it has already accused a correct replica.
+    fn enter(&mut self, mut host: SimReplica, now: Instant, had_accused_correct: bool) -> Step {
         // Drops status messages, which only serve catching up, and requests, which the model has already
         // given to the replicas that should have them.
         let mail = std::mem::take(&mut host.mail);
@@ -153,7 +154,7 @@ impl Book {
         let accused = std::mem::take(&mut host.faults).into_iter().map(|fault| fault.peer);
         let blamed = accused.chain(host.core.proofs().map(|(node, ..)| node));
         let has_accused_correct =
-            blamed.fold(slandered, |so_far, node| so_far || !self.byzantine.contains(node));
+            blamed.fold(had_accused_correct, |so_far, node| so_far || !self.byzantine.contains(node));
         let executed: Vec<Vote> = host.history.iter().map(value).collect();
         let mut hasher = DefaultHasher::new();
         (host.id(), has_accused_correct).hash(&mut hasher);
@@ -180,7 +181,8 @@ fn other_than(id: NodeId) -> NodeId {
     NodeId(if id == NodeId(1) { 2 } else { 1 })
 }
 
-/// A complaint about the replica's current view, from a peer that has executed as far as it has.
+/// Builds a complaint (a report of a timeout) about the replica's current view, from a peer that has executed
+/// as far as it has.
 fn complaint(host: &SimReplica) -> Message {
     let executed = host.history.last().map_or(Slot::ZERO, |entry| entry.slot);
     Message::Status(Status { complains: true, ..Status::at(host.core.view(), executed) })

@@ -220,7 +220,7 @@ impl Model for Group {
         is_news.then_some(state)
     }
 
-    fn tell(&self, state: &State) -> String {
+    fn describe(&self, state: &State) -> String {
         let mut text = String::new();
         self.correct(state, |one| text += &format!("  {}\n", one.line()));
         let book = self.book.borrow();

@@ -6,7 +6,7 @@
 //! replica are equal if they differ only in times and in the absolute values of tickets, which number log
 //! writes (`protocol::pbft::hash_state`).
 //!
-//! Each set of bounds in the gate has about 100,000 states and takes a few seconds.
+//! Each set of bounds in these tests has about 100,000 states and takes a few seconds.
 //! `QUORATE_MODEL_PBFT=views,timeouts,requests,attacker,forgeries,fast` explores other bounds, which may take
 //! hours and much memory.
 

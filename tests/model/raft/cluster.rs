@@ -255,7 +255,7 @@ impl Model for Cluster {
         (is_slow || !action.is_slow).then_some(state)
     }
 
-    fn tell(&self, state: &State) -> String {
+    fn describe(&self, state: &State) -> String {
         format!("{state:?}")
     }
 }

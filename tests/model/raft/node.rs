@@ -89,7 +89,7 @@ impl Node {
         out.enter(GROUP_ONE);
         let (durable, writes, held) = (Ticket::ZERO, Vec::new(), Vec::new());
         let mut node = Node { id, raft, out, disk, durable, writes, held, state_hash: 0 };
-        node.draw();
+        node.update_hash();
         node
     }
     pub fn state_hash(&self) -> u64 {
@@ -115,7 +115,7 @@ impl Node {
         }
         self.raft.check();
         self.drain(&mut effects);
-        self.draw();
+        self.update_hash();
         effects
     }
     /// Makes all pending writes durable.
@@ -160,7 +160,7 @@ impl Node {
         }
     }
 
-    fn draw(&mut self) {
+    fn update_hash(&mut self) {
         let mut to = DefaultHasher::new();
         self.raft.hash_state(&mut to);
         (self.disk.term, self.disk.vote).hash(&mut to);

@@ -1,10 +1,11 @@
-//! Fault injection for tests: false answers to a replica that catches up or reads.
+//! Fault injection for tests: false answers to a HoneyBadgerBFT replica that catches up or reads.
 
 use quorate_core::base::{Body, Prng, Stamp};
 use quorate_core::wire::honeybadger::Message;
 
-/// Falsifies a message. A false `begun` makes the others run empty epochs, so that field is left alone with
-/// `is_calm`, which lets the group become idle.
+/// Falsifies a message. A status's `begun`, the highest epoch that its sender knows to have begun, makes the
+/// others run empty epochs if it is false. With `is_calm` that field is left alone, so that the group can
+/// become idle.
 pub(super) fn falsify(prng: &mut Prng, message: &mut Message, is_calm: bool) {
     let mut shift = |epoch: &mut u64| {
         *epoch = [0, epoch.saturating_sub(1), epoch.saturating_add(3), u64::MAX][prng.below(4) as usize];

@@ -1,7 +1,9 @@
-//! Fault injection for tests: [`Attackers`] alters what the replicas of Byzantine members send.
+//! Fault injection for tests: [`Attackers`] alters what the replicas of Byzantine members send. An *epoch* is
+//! one run of HoneyBadgerBFT, and a *step* is one message within it. A *shard* is an erasure-coded fragment
+//! of a proposal, and a *share* is a member's contribution to a common coin or to a decryption.
 //!
-//! Those replicas run the correct code. The simulator and `start --byzantine` pass their messages through here. The attacks use public keys
-//! only, and never send in a correct member's name.
+//! Those replicas run the correct code. The simulator and `start --byzantine` pass their messages through
+//! here. The attacks use public keys only, and never send in a correct member's name.
 
 mod catch_up;
 mod proposals;
@@ -63,6 +65,7 @@ pub struct Attackers {
     target: Target,
     corrupted: NodeSet,
     attacks: Vec<Attack>,
+    /// Whether `calm` has been called.
     is_calm: bool,
     invalid_share: Share,
     /// The shards of recently forged proposals, by epoch, proposer and attack.
@@ -239,6 +242,7 @@ impl Attackers {
         out.push(packet.with(content));
     }
 
+    /// Sends a packet with `FLOOD_FACTOR` more, for random later epochs and rounds.
     fn flood(&mut self, packet: Packet, out: &mut Vec<Packet>) {
         for _ in 0..FLOOD_FACTOR {
             let distance = [0, 8, 1 << 20, 1 << 50][self.prng.below(4) as usize];

@@ -1,5 +1,6 @@
-//! Fault injection for tests: forged proposals, which a Byzantine proposer broadcasts in place of its
-//! replica's real one.
+//! Fault injection for tests: forged HoneyBadgerBFT proposals, which a Byzantine proposer broadcasts in place
+//! of its replica's real one. A proposal is encrypted, and broadcast as *shards*, which are erasure-coded
+//! fragments with Merkle proofs.
 
 use super::{Attackers, Packet};
 use crate::bft::Attack;
@@ -40,10 +41,13 @@ impl Attackers {
         }))
     }
 
+    /// Picks one of `count` variants of an attack. The choice is the same throughout a proposer's broadcast
+    /// in an epoch.
     fn variant(&self, epoch: u64, proposer: NodeId, count: u64) -> u64 {
         self.choice(epoch, [proposer.0, 0, 0, u8::MAX - 1]).below(count)
     }
 
+    /// Builds the shards of the forged proposal for this attack.
     fn shards(&self, attack: Attack, epoch: u64, proposer: NodeId) -> Vec<Shard> {
         let (quorum, variant) = (self.target.quorum, |count| self.variant(epoch, proposer, count));
         let encrypt = |proposer, plaintext: &[u8]| {

@@ -46,6 +46,7 @@ pub(super) struct Reconfiguration {
     /// Whether `current` is the membership that the replica was set up with.
     is_initial: bool,
     keys: Keyring,
+    /// This replica's threshold keys. `None` if it is not a member, or lacks its signing key.
     dealt: Option<DealtKeys>,
     /// The membership according to the committed entries. Its epoch is below that of `current` while the
     /// replica lags, and above while it is fenced.
@@ -152,6 +153,7 @@ impl Checkpointer {
         bft::check_ids(&reconfig.membership, (epoch, self.members.nodes), (0 < epoch).then_some(current))
     }
 
+    /// Records this replica's state digest at a boundary.
     pub(super) fn boundary_digested(&mut self, own: Vote, out: &mut Outbox) {
         self.members.own_boundary = Some(own);
         self.compare_base(out);
@@ -229,6 +231,7 @@ impl Checkpointer {
         self.announce_if_entered();
     }
 
+    /// Tells the core of the new membership, unless the replica still waits for a certificate.
     pub(super) fn announce_if_entered(&mut self) {
         if !self.is_fenced() {
             self.events.push_back(Event::Reconfigured { position: self.position });

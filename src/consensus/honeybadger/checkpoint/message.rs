@@ -14,7 +14,9 @@
 //! stable      checkpoint · (node u8 · signature 64)...      (nodes ascending)
 //! ```
 //!
-//! In a post-quantum cluster, a cosignature follows each signature and each epoch vote.
+//! A *stable* checkpoint has the signatures of `f + 1` members. An *epoch vote* is a member's signature on
+//! the end of a membership, and a quorum of them is an *epoch certificate*. In a post-quantum cluster, an
+//! ML-DSA cosignature follows each signature and each epoch vote.
 
 use crate::bft::{Chunk, ChunkRequest, EpochCertificate, SignedEpochVote, TransferMessages, Vote};
 use bytes::{BufMut, Bytes};
@@ -45,6 +47,7 @@ pub(super) enum Message {
     Chunk(Chunk),
 }
 
+/// A log record about checkpoints or memberships.
 #[allow(clippy::large_enum_variant, reason = "a note is decoded and matched at once, never stored")]
 pub(super) enum Note {
     Stable(Stable),
@@ -60,7 +63,7 @@ pub(super) struct Status {
     pub slot: Slot,
 }
 
-/// The state at the end of the epoch `term`.
+/// The state at the end of an epoch (one run of the protocol). `term` is that epoch's number.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Checkpoint {
     pub term: Term,

@@ -18,6 +18,7 @@ pub(crate) struct Replay {
     /// one may be damaged.
     proofs: [Option<Stable>; 2],
     certificates: Certificates,
+    /// Whether a record could not be decoded.
     is_unreadable: bool,
 }
 

@@ -1,5 +1,6 @@
 //! Decides when the entries below the newest stable snapshot are deleted from the log. They are kept for a
-//! while if a lagging peer is fetching them.
+//! while if a lagging peer is fetching them. A snapshot is *stable* once `f + 1` members have signed its
+//! digest.
 
 use super::Checkpointer;
 use crate::bft::{self, trail::Trail};
@@ -8,12 +9,15 @@ use quorate_core::base::{Instant, NodeId, Slot, SortedMap, Stamp};
 use quorate_core::wire::Record;
 use std::time::Duration;
 
+/// The most slots that are kept below the newest stable snapshot, unless a large state allows more
+/// (`bft::trail`).
 const SLOTS_MAX: u64 = 16 * bft::SNAPSHOT_EVERY;
 /// A lagging peer repeats its request for entries at least every two seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Default)]
 pub(super) struct Retention {
+    /// The stable snapshots that the log still spans.
     pub trail: Trail,
     /// The first unfinished epoch of each peer that is catching up, and when it asked for entries.
     lagging: SortedMap<NodeId, (u64, Instant)>,
@@ -56,6 +60,8 @@ impl Checkpointer {
         self.retention.lagging.retain(|_, (_, asked)| now.since(*asked) < SILENCE_MAX);
     }
 
+    /// Compacts the log up to the newest stable snapshot that no lagging peer needs, or further if the kept
+    /// part exceeds its limits.
     pub(super) fn compact(&mut self, out: &mut Outbox) {
         let Retention { trail, lagging, useless, log_space } = &mut self.retention;
         let may_keep = *log_space == LogSpace::Enough && *useless == Slot::ZERO;

@@ -33,9 +33,11 @@ pub(super) struct Checkpoints {
     stable: Slot,
     /// The newest durable snapshot.
     pub snapshot: Slot,
+    /// Decides which periodic snapshots are skipped.
     pub spacing: Spacing,
     /// The slot of the last `Event::Compact`. Invariant: `compacted <= announced`.
     announced: Slot,
+    /// The slot of the stable snapshot that this replica offers to peers. The log may be compacted up to it.
     pub compacted: Slot,
     /// The proof of the snapshot at `compacted`, unless an epoch certificate proves it.
     pub proof: Option<Stable>,
@@ -182,6 +184,8 @@ impl Checkpointer {
         }
     }
 
+    /// Handles a digest from the store. At the end of a membership it becomes this replica's final state.
+    /// Otherwise the replica signs it as a checkpoint and sends that to all members.
     pub(super) fn digested(&mut self, slot: Slot, digest: Digest, out: &mut Outbox) {
         let Some(term) = self.checkpoints.requested.remove(&slot) else { return };
         let checkpoint = Checkpoint { term, state: Vote { slot, digest } };
@@ -195,6 +199,7 @@ impl Checkpointer {
         }
     }
 
+    /// Whether a checkpoint belongs to the current membership and lies above the compaction point.
     fn is_current(&self, checkpoint: &Checkpoint) -> bool {
         membership_epoch(checkpoint.term.0) == self.membership().epoch
             && self.compacted() < checkpoint.state.slot
@@ -222,6 +227,7 @@ impl Checkpointer {
         }
     }
 
+    /// Handles a peer's offer of a stable snapshot, and verifies its `f + 1` signatures.
     pub(super) fn on_stable(&mut self, from: NodeId, stable: Stable, out: &mut Outbox) {
         let (checkpoint, signed) = (stable.checkpoint, stable.checkpoint.signed(self.group));
         if !self.is_current(&checkpoint) || self.transfer.has_offered(from, checkpoint.state.slot) {

@@ -101,7 +101,7 @@ impl Replica {
         Ok(Replica { core, out, disk, applied, writing, events, is_cut_off, has_slow_disk, is_corrupt })
     }
 
-    /// Runs one turn, and does the work of the core and of the node.
+    /// Calls `settle`, and then does the work of the core and of the node.
     fn turn(&mut self, now: Instant) {
         self.core.settle(now, &mut self.out);
         while let Some(event) = self.core.next_event() {

@@ -36,6 +36,7 @@ const JOB_BIT: u64 = 1 << 63;
 pub(super) struct Transfer {
     pub download: Download<Message>,
     uploads: Uploads,
+    /// The number of disk reads started so far, from which their job ids are made.
     jobs: u64,
     /// How many sources have timed out since this replica began to lag.
     timeouts: usize,
@@ -47,6 +48,7 @@ pub(super) struct Transfer {
     to_inform: NodeSet,
     /// The peers that are to get this replica's signatures and its offer of a snapshot.
     to_help: NodeSet,
+    /// The earliest time of the next round of answers.
     answer_at: Instant,
     /// The time of the next retry. It is set while the replica lags or is fenced.
     retry_at: Option<Instant>,
@@ -99,6 +101,8 @@ impl Checkpointer {
         answer_at.into_iter().chain(self.transfer.retry_at).chain(self.retention.deadline()).min()
     }
 
+    /// Sends the pending answers, at most once per `ANSWER_PAUSE`: certificates for the statuses received,
+    /// this replica's status, and its signatures and offer.
     pub(super) fn answer(&mut self, now: Instant, out: &mut Outbox) {
         if !self.transfer.owes_answers() || now < self.transfer.answer_at {
             return;
@@ -147,11 +151,14 @@ impl Checkpointer {
         offers
     }
 
+    /// Whether a certified state above the committed slot is known.
     fn lags(&self) -> bool {
         let offered = self.transfer.offers.values().map(|stable| stable.checkpoint.state.slot);
         self.is_member() && offered.chain([self.members.base.slot]).any(|slot| self.position.slot < slot)
     }
 
+    /// While the replica lags or is fenced, repeats its status or retries the download. A download begins
+    /// once the committed slot has stood still for `STALL_TIMEOUT`.
     pub(super) fn catch_up(&mut self, now: Instant, out: &mut Outbox) {
         let slot = self.position.slot;
         if self.transfer.download.target().is_some_and(|target| target.slot <= slot) {

@@ -20,8 +20,8 @@ use std::time::Duration;
 /// Phase 1 in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Candidacy {
-    /// When the candidate last reminded the voters whose promises are complete that it is still reading those
-    /// of others.
+    /// When the candidate last repeated its request to the voters whose promises are complete, so that they
+    /// do not time out while it reads the promises of others.
     reminded: quorate_core::base::Instant,
     pub proposer: Proposer,
     /// The membership epoch in which phase 1 began. In a later epoch, a node id may belong to another node.
@@ -65,7 +65,8 @@ impl MultiPaxos {
     fn campaign_delay(&self) -> Duration {
         if self.is_eligible { Duration::ZERO } else { self.replica.options.election_max }
     }
-    /// Sets the timer for a first campaign, which an idle group spreads out and leaves to its preferred leader.
+    /// Sets the timer for a first campaign. An idle group delays it at random, and gives its preferred leader
+    /// a head start.
     pub(super) fn schedule_election(&mut self) {
         let replica = &mut self.replica;
         let preference = match self.placement.preferred() {
@@ -121,6 +122,8 @@ impl MultiPaxos {
             _ => (),
         }
     }
+    /// Handles a change of the connected peers from the set `before`. Treats new links as reconnections, and
+    /// schedules an election if the leader's link is gone.
     pub(super) fn on_links(&mut self, before: Option<NodeSet>, out: &mut Outbox) {
         let linked = self.replica.linked.unwrap_or_default();
         for peer in linked.without(before.unwrap_or(linked)).iter() {
@@ -139,6 +142,8 @@ impl MultiPaxos {
         }
     }
 
+    /// Whether this replica cannot win an election: it may not campaign, lacks a connected majority, or a
+    /// member follows a leader that it cannot reach.
     fn is_campaign_futile(&self) -> bool {
         !self.may_campaign() || !self.replica.has_linked_majority() || self.informant.is_some()
     }
@@ -151,6 +156,8 @@ impl MultiPaxos {
         }
     }
 
+    /// Handles the timer. A leader sends heartbeats. Any other replica gives up its leader and begins a
+    /// pre-vote, or stops its timer if one has failed and campaigning is futile.
     pub(super) fn on_timeout(&mut self, out: &mut Outbox) {
         if self.leading().is_some() {
             return self.on_heartbeat_timeout(out);
@@ -276,7 +283,7 @@ impl MultiPaxos {
     }
 
     /// Promises `ballot` and gives way to its proposer, or rejects it. Returns whether it has promised.
-    pub(super) fn obey(&mut self, from: NodeId, ballot: Ballot, out: &mut Outbox) -> bool {
+    pub(super) fn yield_to_ballot(&mut self, from: NodeId, ballot: Ballot, out: &mut Outbox) -> bool {
         let promised = self.replica.acceptor.promised();
         if ballot < promised {
             self.replica.send(from, promised, Kind::Reject { slot: Slot::ZERO }, out);
@@ -295,7 +302,7 @@ impl MultiPaxos {
         if self.replica.acceptor.promised() < ballot {
             self.back_off();
         }
-        if !self.obey(from, ballot, out) {
+        if !self.yield_to_ballot(from, ballot, out) {
             return;
         }
         let acceptor = &self.replica.acceptor;
@@ -339,8 +346,8 @@ impl MultiPaxos {
         self.restart_timer();
     }
 
-    /// Ends a candidate's turn. The candidate becomes the leader once a majority has promised and it has
-    /// every value that they know to be chosen.
+    /// Makes a candidate the leader once a majority has promised and it has every value that they know to be
+    /// chosen. If the voters have changed meanwhile, phase 1 begins again.
     pub(super) fn review_candidacy(&mut self, out: &mut Outbox) {
         let (Role::Candidate(candidacy), replica) = (&self.role, &self.replica) else { return };
         if (candidacy.epoch, candidacy.proposer.voters()) != (replica.roles.current().epoch, replica.voters())

@@ -17,7 +17,7 @@ impl MultiPaxos {
         kind: Kind,
         out: &mut Outbox,
     ) {
-        if !self.obey(from, ballot, out) {
+        if !self.yield_to_ballot(from, ballot, out) {
             return;
         }
         self.set_leader(Some(from), out);
@@ -55,7 +55,7 @@ impl MultiPaxos {
         }
     }
 
-    /// Accepts one value. The acceptances of one turn are reported as ranges of slots.
+    /// Accepts one value. Consecutive acceptances are reported together, as a range of slots.
     fn accept(&mut self, from: NodeId, ballot: Ballot, entry: Entry, out: &mut Outbox) {
         let slot = entry.slot;
         if !self.replica.has_space_for(&entry) {
@@ -87,7 +87,8 @@ impl MultiPaxos {
         }
     }
 
-    /// Ends the turn of a replica that does not lead.
+    /// The part of `settle` for a replica that does not lead: reports acceptances, commits, and serves or
+    /// forwards reads.
     pub(super) fn settle_follower(&mut self, out: &mut Outbox) {
         self.report_accepted(out);
         self.learn_from_leader(out);

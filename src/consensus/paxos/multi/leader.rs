@@ -1,5 +1,7 @@
 //! The leader role of Multi-Paxos ([`Leader`]): phase 2 for many slots at once, heartbeats, and reads.
 //!
+//! A *turn* is one batch of inputs, which ends with `settle`.
+//!
 //! Proposals stream to each follower within a window. While some are unanswered, a probe accompanies each
 //! heartbeat, and its reply shows which proposals were lost. Only open proposals are sent again, because a
 //! follower fetches chosen values itself.
@@ -53,12 +55,15 @@ pub(super) struct Leader {
     /// The batches that wait for the window to reach their slots.
     queue: VecDeque<(Batch, Stamp)>,
     pub followers: Vec<Follower>,
+    /// The number of probes sent so far, which gives each its id.
     probes: u64,
     /// Heartbeats are due at the end of the turn.
-    is_beat_due: bool,
+    is_heartbeat_due: bool,
     /// The leader had nothing to do at the end of the last turn.
     is_idle: bool,
     pub transfer: Option<Transfer>,
+    /// Set while the leader checks whether a majority still follows it, although a member has promised a
+    /// higher ballot.
     renewal: Option<Renewal>,
 }
 
@@ -97,7 +102,7 @@ impl Leader {
             queue,
             followers,
             probes: 0,
-            is_beat_due: false,
+            is_heartbeat_due: false,
             is_idle: false,
             transfer: None,
             renewal: None,
@@ -288,9 +293,10 @@ impl Leader {
     }
 
     /// Whether a follower needs no heartbeats.
-    fn lets_rest(&self, replica: &Replica, follower: &Follower) -> bool {
+    fn needs_no_heartbeats(&self, replica: &Replica, follower: &Follower) -> bool {
         self.is_idle && (follower.is_quiescent || !replica.is_linked(follower.id))
     }
+    /// Updates `is_idle`. A leader that stops being idle treats all followers as awake again.
     fn review_idleness(&mut self, replica: &Replica, reads: &Reads) {
         let was_idle = self.is_idle;
         self.is_idle = replica.is_at_rest()
@@ -304,7 +310,8 @@ impl Leader {
         }
     }
     fn send_heartbeats(&mut self, replica: &Replica, round: u64, is_pinned: bool, out: &mut Outbox) {
-        for follower in self.followers.iter().filter(|follower| !self.lets_rest(replica, follower)) {
+        for follower in self.followers.iter().filter(|follower| !self.needs_no_heartbeats(replica, follower))
+        {
             let heartbeat = Kind::Heartbeat { round, is_idle: self.is_idle, is_pinned };
             replica.send(follower.id, self.proposer.ballot(), heartbeat, out);
         }
@@ -348,7 +355,7 @@ impl MultiPaxos {
             && let Role::Leader(leader) = &mut self.role
         {
             self.replica.begin_change(batch, next);
-            leader.is_beat_due = true;
+            leader.is_heartbeat_due = true;
         }
     }
 
@@ -378,7 +385,7 @@ impl MultiPaxos {
         {
             follower.send_probe(replica, &leader.proposer, &mut leader.probes, out);
         }
-        leader.is_beat_due = true;
+        leader.is_heartbeat_due = true;
         self.timer = replica.now.after(replica.options.heartbeat);
     }
 
@@ -425,7 +432,7 @@ impl MultiPaxos {
         let (Role::Leader(leader), replica) = (&mut self.role, &mut self.replica) else { return };
         if self.is_stopped {
             // A follower that was woken in this turn gets a heartbeat at once.
-            (self.timer, leader.is_beat_due) = (replica.now.after(replica.options.heartbeat), true);
+            (self.timer, leader.is_heartbeat_due) = (replica.now.after(replica.options.heartbeat), true);
         }
         let epoch = replica.roles.current().epoch;
         leader.commit(replica, out);
@@ -442,11 +449,12 @@ impl MultiPaxos {
         leader.serve_reads(replica, &mut self.reads, out);
         leader.review_idleness(replica, &self.reads);
         let is_new_round = self.reads.begin_round(replica.options.read_rounds_max);
-        if std::mem::take(&mut leader.is_beat_due) || is_new_round {
+        if std::mem::take(&mut leader.is_heartbeat_due) || is_new_round {
             let is_pinned = self.placement.is_pinned(leader.proposer.ballot().term());
             leader.send_heartbeats(replica, self.reads.round(), is_pinned, out);
         }
-        self.is_stopped = leader.is_idle && leader.followers.iter().all(|it| leader.lets_rest(replica, it));
+        self.is_stopped =
+            leader.is_idle && leader.followers.iter().all(|it| leader.needs_no_heartbeats(replica, it));
         if self.is_stopped {
             leader.shrink();
         }

@@ -1,5 +1,7 @@
 //! [`MultiPaxos`]: a stable leader runs phase 1 once for all slots, and then only phase 2 ("Paxos Made Simple", 3).
 //!
+//! A *turn* is one batch of inputs, which ends with `settle`.
+//!
 //! - `election`: the pre-vote, phase 1, and the timers.
 //! - `follower`: the acceptor's answers to a leader, and reads.
 //! - `leader`: pipelined phase 2, heartbeats, and reads.
@@ -57,15 +59,20 @@ pub struct MultiPaxos {
 
     /// The next heartbeat at the leader, and the election timeout elsewhere. It does not run while `is_stopped`.
     timer: Instant,
+    /// Whether the timer has stopped, because the group is quiescent or campaigning is futile.
     is_stopped: bool,
     /// The election timeout that was drawn last.
     timeout: Duration,
-    /// A member that follows a leader to which this replica has no link.
+    /// A member that has said that it follows a leader to which this replica has no link. While there is one,
+    /// campaigning is futile.
     informant: Option<NodeId>,
+    /// The back-off of election timeouts.
     pub(super) pacing: Pacing,
+    /// The preferred leader, and this replica's claims to leadership.
     placement: Placement,
     /// The epoch for which the preferred leader and the leader's followers were determined.
     epoch: u64,
+    /// Whether the driver wants this replica to lead (`set_eligible`).
     is_eligible: bool,
     /// The voters that this replica has asked to lead instead, since it became unfit to lead.
     asked: NodeSet,

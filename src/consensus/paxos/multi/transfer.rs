@@ -15,8 +15,11 @@ use quorate_core::wire::paxos::{Ballot, Kind};
 pub(super) struct Transfer {
     /// The voters that may take over.
     to: NodeSet,
-    is_operators: bool,
+    /// Whether an operator asked for the transfer. The new leader is then *pinned*: the preferred leader
+    /// cannot claim leadership from it.
+    is_by_operator: bool,
     since: Instant,
+    /// Whether the successor has been asked to take over.
     is_sent: bool,
 }
 
@@ -53,12 +56,12 @@ impl MultiPaxos {
         }
     }
 
-    fn begin_transfer(&mut self, to: NodeSet, is_operators: bool) {
+    fn begin_transfer(&mut self, to: NodeSet, is_by_operator: bool) {
         let (to, since) = (to.and(self.successors()), self.replica.now);
         if let Role::Leader(leader) = &mut self.role
             && !to.is_empty()
         {
-            leader.transfer = Some(Transfer { to, is_operators, since, is_sent: false });
+            leader.transfer = Some(Transfer { to, is_by_operator, since, is_sent: false });
         }
     }
     /// Starts a transfer that an operator has requested. Naming the current leader pins it, so that the
@@ -72,6 +75,7 @@ impl MultiPaxos {
             true,
         );
     }
+    /// Hands over to the preferred leader at its request, unless an operator chose the current one.
     pub(super) fn on_claim(&mut self, from: NodeId) {
         let is_pinned = self.placement.is_pinned(self.replica.acceptor.promised().term());
         if self.placement.preferred() == Some(from) && !is_pinned && !self.is_leaving() {
@@ -89,7 +93,7 @@ impl MultiPaxos {
             .max_by_key(|it| (it.matched, it.heard))
     }
 
-    /// Starts, advances or abandons a transfer at the end of a leader's turn.
+    /// Starts, advances or abandons a transfer, from a leader's `settle`.
     pub(super) fn hand_over(&mut self, out: &mut Outbox) {
         let (now, is_draining) = (self.replica.now, self.replica.is_draining);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -116,7 +120,7 @@ impl MultiPaxos {
             self.replica.send(
                 to,
                 leader.proposer.ballot(),
-                Kind::HandOver { is_pinned: transfer.is_operators },
+                Kind::HandOver { is_pinned: transfer.is_by_operator },
                 out,
             );
             leader.transfer = Some(Transfer { is_sent: true, ..transfer });

@@ -1,6 +1,6 @@
 //! Attack with false view-changes: entries of P that no other replica accepted, omitted P and Q, inflated
 //! watermarks, requests for needless views, new-views without a quorum, and a different view-change for each
-//! receiver.
+//! receiver. P and Q are the paper's sets of prepared and accepted values.
 
 use super::{AttackContext, Outbound, Strategy, outbound};
 use quorate_core::base::{Digest, NodeId, Slot, View};
@@ -10,11 +10,15 @@ use quorate_core::wire::pbft::{Accepted, Change, Message, NewView, Prepared, Vot
 
 /// An attack that sends false view-change messages.
 pub struct FalseChanges {
+    /// Claims to have prepared values that no primary assigned.
     fabricates: bool,
+    /// Omits its prepared and accepted values.
     forgets: bool,
+    /// Claims a stable checkpoint that it has not reached.
     inflates_stable: bool,
     /// The percentage of overheard messages that trigger a request for another view.
-    wishes: u64,
+    needless_change_percent: u64,
+    /// Claims different invented values to each receiver.
     differs: bool,
 }
 
@@ -26,7 +30,7 @@ impl FalseChanges {
             fabricates: prng.chance(1, 2),
             forgets: prng.chance(1, 3),
             inflates_stable: prng.chance(1, 5),
-            wishes: [0, 0, 3][prng.below(3) as usize],
+            needless_change_percent: [0, 0, 3][prng.below(3) as usize],
             differs: prng.chance(1, 3),
         }
     }
@@ -55,17 +59,17 @@ impl FalseChanges {
 }
 
 impl Strategy for FalseChanges {
-    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
-        if let Any::Pbft(Message::ViewChange(change)) = &mut said.message {
-            self.falsify(context, change, said.to);
-            let forged = context.signed(said.from, Message::ViewChange(change.clone()));
-            said.message = forged.into();
+    fn rewrite(&mut self, context: &mut AttackContext, mut send: Outbound, out: &mut Vec<Outbound>) {
+        if let Any::Pbft(Message::ViewChange(change)) = &mut send.message {
+            self.falsify(context, change, send.to);
+            let forged = context.signed(send.from, Message::ViewChange(change.clone()));
+            send.message = forged.into();
         }
-        out.push(said);
+        out.push(send);
     }
 
     fn overhear(&mut self, context: &mut AttackContext, _: NodeId, _: &Message, out: &mut Vec<Outbound>) {
-        if context.prng.chance(self.wishes, 100) {
+        if context.prng.chance(self.needless_change_percent, 100) {
             let ahead = [1, 1, 2, 1 << 20, 1 << 40][context.prng.below(5) as usize];
             let empty = Vote { slot: Slot::ZERO, digest: quorate_core::wire::pbft::NULL };
             let change = Change {
@@ -82,7 +86,7 @@ impl Strategy for FalseChanges {
             let forged = if context.prng.chance(1, 2) {
                 Message::ViewChange(change)
             } else {
-                Message::NewView(begun_alone(context, change).into())
+                Message::NewView(new_view_without_quorum(context, change).into())
             };
             let forged = context.signed(from, forged);
             out.extend(context.correct().map(|to| outbound(from, to, forged.clone())));
@@ -91,7 +95,7 @@ impl Strategy for FalseChanges {
 }
 
 /// Builds a new-view for the attacker's next view as primary, from its own view-change alone.
-fn begun_alone(context: &AttackContext, mut change: Change) -> NewView {
+fn new_view_without_quorum(context: &AttackContext, mut change: Change) -> NewView {
     while context.primary_of(change.view) != change.node {
         change.view = change.view.next();
     }

@@ -8,6 +8,7 @@ use quorate_core::wire::pbft::{Message, Status, Vote};
 
 /// An attack that sends false checkpoints.
 pub struct FalseCheckpoints {
+    /// Sends each receiver a different checkpoint digest.
     differs: bool,
     /// How many statuses out of ten claim a higher stable and executed slot.
     inflated_statuses: u64,
@@ -28,15 +29,15 @@ impl FalseCheckpoints {
 }
 
 impl Strategy for FalseCheckpoints {
-    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
-        let to = said.to;
-        match &mut said.message {
+    fn rewrite(&mut self, context: &mut AttackContext, mut sent: Outbound, out: &mut Vec<Outbound>) {
+        let to = sent.to;
+        match &mut sent.message {
             Any::Pbft(
                 Message::Checkpoint { vote, kept, .. } | Message::CosignedCheckpoint { vote, kept, .. },
             ) if self.differs => {
                 let vote = Vote { digest: Digest([to.0; 32]), ..*vote };
                 let forged = Message::Checkpoint { vote, signature: Default::default(), kept: *kept };
-                said.message = context.signed(said.from, forged).into();
+                sent.message = context.signed(sent.from, forged).into();
             }
             Any::Pbft(Message::Status(Status { stable, executed, .. }))
                 if context.prng.chance(self.inflated_statuses, 10) =>
@@ -48,11 +49,11 @@ impl Strategy for FalseCheckpoints {
             }
             _ => (),
         }
-        out.push(said);
+        out.push(sent);
     }
 
-    fn overhear(&mut self, context: &mut AttackContext, _: NodeId, said: &Message, out: &mut Vec<Outbound>) {
-        let (Message::Checkpoint { vote, .. } | Message::CosignedCheckpoint { vote, .. }) = said else {
+    fn overhear(&mut self, context: &mut AttackContext, _: NodeId, sent: &Message, out: &mut Vec<Outbound>) {
+        let (Message::Checkpoint { vote, .. } | Message::CosignedCheckpoint { vote, .. }) = sent else {
             return;
         };
         if self.echoes_early && context.prng.chance(1, 4) {

@@ -20,23 +20,23 @@ impl FalseDecisions {
 }
 
 impl Strategy for FalseDecisions {
-    fn rewrite(&mut self, _: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
-        if let Any::Pbft(Message::Decided { entries, .. } | Message::Have { entries }) = &mut said.message {
+    fn rewrite(&mut self, _: &mut AttackContext, mut sent: Outbound, out: &mut Vec<Outbound>) {
+        if let Any::Pbft(Message::Decided { entries, .. } | Message::Have { entries }) = &mut sent.message {
             for entry in entries {
                 entry.stamp.0 += 1;
             }
         }
-        out.push(said);
+        out.push(sent);
     }
 
     fn overhear(
         &mut self,
         context: &mut AttackContext,
         from: NodeId,
-        said: &Message,
+        sent: &Message,
         out: &mut Vec<Outbound>,
     ) {
-        let Message::Status(Status { executed, .. }) = said else { return };
+        let Message::Status(Status { executed, .. }) = sent else { return };
         if !context.prng.chance(self.answers, 100) {
             return;
         }

@@ -14,6 +14,7 @@ const SIGNED: Signature = Signature([1; 64]);
 
 /// An attack in which the primary assigns different values to one slot.
 pub struct Equivocating {
+    /// The digest of the second value that each receiver was sent, by view, slot and receiver.
     sent: SortedMap<(View, Slot, NodeId), Digest>,
     /// A receiver of the second value gets the original too.
     tells_both: bool,
@@ -21,6 +22,7 @@ pub struct Equivocating {
     keeps_batch: bool,
     /// How many views out of four are attacked.
     of_four: u64,
+    /// Random bits that select the attacked views, the deceived receivers and whether the attacker signs.
     salt: u64,
 }
 
@@ -48,6 +50,7 @@ impl Equivocating {
         drawn % 4 < self.of_four && drawn >> (8 + node.0 % 32) & 1 == 1
     }
 
+    /// Builds the second value, which conflicts with `proposal` at the same slot.
     fn other(&self, proposal: &Proposal) -> Proposal {
         let entry = &proposal.entry;
         let stamp = quorate_core::base::Stamp(entry.stamp.0 + 1);
@@ -60,7 +63,8 @@ impl Equivocating {
         }
     }
 
-    fn tell(&mut self, view: View, to: NodeId, proposals: &[Proposal]) -> Vec<Vote> {
+    /// Records that `to` is sent these proposals, and returns the matching votes.
+    fn record_sent(&mut self, view: View, to: NodeId, proposals: &[Proposal]) -> Vec<Vote> {
         let vote = |p: &Proposal| Vote { slot: p.entry.slot, digest: digest(&p.entry) };
         let votes: Vec<Vote> = proposals.iter().map(vote).collect();
         for vote in &votes {
@@ -83,9 +87,9 @@ impl Equivocating {
 }
 
 impl Strategy for Equivocating {
-    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
-        let (from, to) = (said.from, said.to);
-        match &mut said.message {
+    fn rewrite(&mut self, context: &mut AttackContext, mut send: Outbound, out: &mut Vec<Outbound>) {
+        let (from, to) = (send.from, send.to);
+        match &mut send.message {
             Any::Pbft(Message::PrePrepare { view, proposals, signature })
                 if self.is_other_side(*view, to) =>
             {
@@ -93,10 +97,10 @@ impl Strategy for Equivocating {
                 // equivocation.
                 let (view, signature) = (*view, if self.signs() { SIGNED } else { *signature });
                 let others: Vec<Proposal> = proposals.iter().map(|p| self.other(p)).collect();
-                let votes = self.tell(view, to, &others);
+                let votes = self.record_sent(view, to, &others);
                 let forged = Message::PrePrepare { view, proposals: others, signature };
                 if self.tells_both && context.prng.chance(1, 2) {
-                    out.push(said.clone());
+                    out.push(send.clone());
                 }
                 out.push(outbound(from, to, context.signed(from, forged)));
                 for attacker in context.corrupted.iter() {
@@ -106,7 +110,7 @@ impl Strategy for Equivocating {
                     out.push(outbound(attacker, to, Message::Commit { view, votes: votes.clone() }));
                 }
                 if self.tells_both {
-                    out.push(said);
+                    out.push(send);
                 }
             }
             // An attacker that does not sign its second values withholds all its signatures, because they
@@ -114,9 +118,9 @@ impl Strategy for Equivocating {
             Any::Pbft(Message::Shown { .. }) if !self.signs() => (),
             Any::Pbft(Message::Prepare { view, votes } | Message::Commit { view, votes }) => {
                 self.match_votes(*view, to, votes);
-                out.push(said);
+                out.push(send);
             }
-            _ => out.push(said),
+            _ => out.push(send),
         }
     }
 }

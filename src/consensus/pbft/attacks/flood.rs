@@ -36,10 +36,10 @@ impl Strategy for Flooding {
         &mut self,
         context: &mut AttackContext,
         sender: NodeId,
-        said: &Message,
+        message: &Message,
         out: &mut Vec<Outbound>,
     ) {
-        if let Message::Chunk { total: u64::MAX, .. } = said {
+        if let Message::Chunk { total: u64::MAX, .. } = message {
             self.other_flooders.insert(sender);
         }
         if self.other_flooders.contains(sender) || !context.prng.chance(self.often, 10) {
@@ -82,7 +82,8 @@ impl Strategy for Flooding {
             },
         };
         let forged = context.signed(from, forged);
-        // Large groups decide fewer slots a second, so there is less to answer.
+        // // Repeat the message in large groups. They decide fewer slots per second, so fewer overheard
+        // messages trigger the flood.
         for _ in 0..(context.nodes / 4).pow(2).max(1) {
             out.extend(to.iter().map(|to| outbound(from, to, forged.clone())));
         }

@@ -7,7 +7,7 @@
 //!
 //! The attacks have the power of the adversary of Castro and Liskov (1999, 2): it sees all messages,
 //! coordinates the faulty nodes and delays the correct ones, but cannot forge a correct node's MAC or
-//! signature.
+//! signature. A message's *fate* is whether it is delivered, delayed or lost.
 
 mod changes;
 mod checkpoints;
@@ -199,6 +199,7 @@ pub struct PbftAttackers {
     waiting: VecDeque<Outbound>,
     /// How many more requests the attacks may invent.
     requests_left: usize,
+    /// The adversary no longer controls the network.
     is_calm: bool,
 }
 
@@ -261,6 +262,7 @@ impl PbftAttackers {
         self
     }
 
+    /// Queues messages that the attacks have generated, and drops those beyond the limits.
     fn wait(&mut self, sends: Vec<Outbound>) {
         for send in sends {
             let is_request = matches!(send.message, Any::Pbft(Message::Request { .. }));
@@ -314,14 +316,14 @@ impl PbftAttackers {
     /// network.
     pub fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Any) -> MessageFate {
         self.context.now = now;
-        if let Any::Pbft(said) = message {
+        if let Any::Pbft(sent) = message {
             // No replica accepts a higher view, so another Byzantine node has invented it.
-            if let Some(view) = view_of(said).filter(|view| view.0 < NUMBER_MAX) {
+            if let Some(view) = view_of(sent).filter(|view| view.0 < NUMBER_MAX) {
                 self.context.view = self.context.view.max(view);
             }
             let mut sends = Vec::new();
             let overhear =
-                |attack: &mut Box<dyn Strategy>| attack.overhear(&mut self.context, from, said, &mut sends);
+                |attack: &mut Box<dyn Strategy>| attack.overhear(&mut self.context, from, sent, &mut sends);
             self.attacks.iter_mut().for_each(overhear);
             self.wait(sends);
         }
@@ -421,11 +423,11 @@ mod tests {
             MacVotes { phase: Phase::Prepare, view: View(0), votes, macs: vec![Mac::default(); 7] };
         let wanted = outbound(attacker, NodeId(1), Message::MacVotes(mac_votes));
         for (attack, expected) in [(Attack::Slow, vec![wanted.clone()]), (Attack::Silent, Vec::new())] {
-            let (keys, mut said) = ([(attacker, Keyring::modelled(attacker, members))].into(), Vec::new());
+            let (keys, mut sent) = ([(attacker, Keyring::modelled(attacker, members))].into(), Vec::new());
             let mut attackers =
                 PbftAttackers::new(Prng::from_seed(1), 7, Options::default(), keys, &[attack]);
-            attackers.instead(Instant::ZERO, wanted.clone(), &mut said);
-            assert_eq!(said, expected);
+            attackers.instead(Instant::ZERO, wanted.clone(), &mut sent);
+            assert_eq!(sent, expected);
         }
     }
 
@@ -442,14 +444,14 @@ mod tests {
         // Lets the attackers overhear `count` messages, and counts the requests and other messages that they
         // send.
         let hear = |attackers: &mut PbftAttackers, count: usize| {
-            let mut said = Vec::new();
+            let mut sent = Vec::new();
             for _ in 0..count {
                 attackers.fate(Instant::ZERO, NodeId(1), attacker, &received.clone().into());
-                attackers.unasked(&mut said);
+                attackers.unasked(&mut sent);
             }
             let is_request = |send: &&Outbound| matches!(send.message, Any::Pbft(Message::Request { .. }));
-            let requests = said.iter().filter(is_request).count();
-            (requests, said.len() - requests)
+            let requests = sent.iter().filter(is_request).count();
+            (requests, sent.len() - requests)
         };
         assert!(CALM_REQUESTS_MAX < hear(&mut attackers, 50_000).0);
         attackers.calm();

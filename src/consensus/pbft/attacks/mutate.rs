@@ -1,6 +1,9 @@
 //! Attack with small mutations: one field of a message is off by one, zero, the maximum, or taken from
 //! another message (ByzzFuzz, Winter and others, OOPSLA 2023: faults close to what a protocol expects find
 //! the most bugs). The attacker signs the result again where needed.
+//!
+//! Each helper mutates one value in place. Its argument `how` or `choice` is a random number, whose bits
+//! select the field and the change.
 
 use super::{AttackContext, Outbound, Strategy};
 use quorate_core::base::{Body, Digest, NodeId, View};
@@ -22,15 +25,15 @@ impl Mutating {
 }
 
 impl Strategy for Mutating {
-    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
-        if let Any::Pbft(message) = &mut said.message
+    fn rewrite(&mut self, context: &mut AttackContext, mut send: Outbound, out: &mut Vec<Outbound>) {
+        if let Any::Pbft(message) = &mut send.message
             && context.prng.chance(self.often, 10)
         {
             let choice = context.prng.next_u64();
             let forged = mutate(message.clone(), choice);
-            said.message = context.signed(said.from, forged).into();
+            send.message = context.signed(send.from, forged).into();
         }
-        out.push(said);
+        out.push(send);
     }
 }
 

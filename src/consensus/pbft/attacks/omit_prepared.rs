@@ -13,13 +13,13 @@ const VIEWS_MAX: usize = 4;
 /// An attack in which a new primary omits prepared values from its new-view.
 pub struct OmitsPrepared {
     received: SortedMap<View, SortedMap<NodeId, Change>>,
-    how: How,
+    how: Variant,
 }
 
-enum How {
+enum Variant {
     /// Uses the view-changes that claim the least.
     Chosen,
-    /// Uses the other replicas' view-changes with their P and Q removed.
+    /// Uses the other replicas' view-changes with their prepared and accepted values (P and Q) removed.
     Forged,
     /// Uses fewer view-changes than a quorum.
     Few,
@@ -31,14 +31,15 @@ impl OmitsPrepared {
     /// Picks a random variant of the attack.
     pub fn new(context: &mut AttackContext) -> OmitsPrepared {
         let how = match context.prng.below(4) {
-            0 => How::Chosen,
-            1 => How::Forged,
-            2 => How::Few,
-            _ => How::Twice,
+            0 => Variant::Chosen,
+            1 => Variant::Forged,
+            2 => Variant::Few,
+            _ => Variant::Twice,
         };
         OmitsPrepared { received: SortedMap::new(), how }
     }
 
+    /// Builds the list of view-changes for the false new-view of `view`.
     fn changes(&self, context: &AttackContext, view: View) -> Vec<Change> {
         let Some(received) = self.received.get(&view) else { return Vec::new() };
         let mut changes: Vec<Change> = received.values().cloned().collect();
@@ -58,15 +59,15 @@ impl OmitsPrepared {
         changes.splice(0..0, forged);
         let strong = context.quorum.exact();
         match self.how {
-            How::Chosen => changes.truncate(strong),
-            How::Few => changes.truncate(strong - 1),
-            How::Forged => {
+            Variant::Chosen => changes.truncate(strong),
+            Variant::Few => changes.truncate(strong - 1),
+            Variant::Forged => {
                 changes.truncate(strong);
                 for change in changes.iter_mut().filter(|c| !context.corrupted.contains(c.node)) {
                     (change.prepared, change.accepted) = (Vec::new(), Vec::new());
                 }
             }
-            How::Twice => {
+            Variant::Twice => {
                 changes.truncate(strong - 1);
                 let missing = context.all().find(|node| changes.iter().all(|change| change.node != *node));
                 if let (Some(node), Some(first)) = (missing, changes.first().cloned()) {
@@ -80,8 +81,14 @@ impl OmitsPrepared {
 }
 
 impl Strategy for OmitsPrepared {
-    fn overhear(&mut self, context: &mut AttackContext, _: NodeId, said: &Message, out: &mut Vec<Outbound>) {
-        let Message::ViewChange(change) = said else { return };
+    fn overhear(
+        &mut self,
+        context: &mut AttackContext,
+        _: NodeId,
+        message: &Message,
+        out: &mut Vec<Outbound>,
+    ) {
+        let Message::ViewChange(change) = message else { return };
         let (view, primary) = (change.view, context.primary_of(change.view));
         let received = self.received.entry(view).or_default();
         let is_news = received.insert(change.node, change.clone()).is_none();

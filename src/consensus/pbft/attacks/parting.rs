@@ -9,6 +9,7 @@ use std::time::Duration;
 
 /// An attack that delays view-change traffic to some correct nodes.
 pub struct Parting {
+    /// Random bits that select the views, phases and receivers whose messages are delayed.
     salt: u64,
     /// The maximum delay of a message.
     late: Duration,
@@ -36,8 +37,8 @@ impl Strategy for Parting {
         };
         let drawn =
             view.0.wrapping_mul(8).wrapping_add(phase + 1).wrapping_mul(self.salt | 1).rotate_left(29);
-        let is_hunted = drawn & 3 == 0;
-        if is_hunted && drawn >> (8 + to.0 % 32) & 1 == 1 {
+        let is_delayed = drawn & 3 == 0;
+        if is_delayed && drawn >> (8 + to.0 % 32) & 1 == 1 {
             let nanos = context.prng.below(self.late.as_nanos() as u64);
             return MessageFate::Hold(Duration::from_nanos(nanos));
         }

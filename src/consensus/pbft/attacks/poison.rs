@@ -11,6 +11,8 @@ const HEADER: u64 = 48;
 
 /// An attack that corrupts state transfer.
 pub struct PoisonedState {
+    /// The variant: 0 flips a bit, 1 inflates the total size, 2 sends half of each chunk, 3 sends one byte,
+    /// and 4 changes the timestamp.
     how: u64,
 }
 
@@ -22,8 +24,8 @@ impl PoisonedState {
 }
 
 impl Strategy for PoisonedState {
-    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
-        if let Any::Pbft(Message::Chunk { offset, total, body, stamp, .. }) = &mut said.message {
+    fn rewrite(&mut self, context: &mut AttackContext, mut send: Outbound, out: &mut Vec<Outbound>) {
+        if let Any::Pbft(Message::Chunk { offset, total, body, stamp, .. }) = &mut send.message {
             let mut bytes = body.bytes().to_vec();
             // The header describes the rest of the snapshot.
             let header = HEADER.saturating_sub(*offset).min(bytes.len() as u64);
@@ -41,6 +43,6 @@ impl Strategy for PoisonedState {
             }
             *body = Body::new(bytes.into());
         }
-        out.push(said);
+        out.push(send);
     }
 }

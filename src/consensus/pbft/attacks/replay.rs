@@ -1,5 +1,5 @@
-//! Replay attack: once valid messages are sent again later. Connections reject repeated frames, so the
-//! attackers can replay only their own messages and those that carry their author's signature.
+//! Replay attack: messages that were once valid are sent again later. Connections reject repeated frames, so
+//! the attackers can replay only their own messages and those that carry their author's signature.
 
 use super::{AttackContext, MessageFate, Outbound, Strategy, outbound};
 use quorate_core::base::NodeId;
@@ -12,7 +12,9 @@ const KEPT_MAX: usize = 64;
 
 /// An attack that resends old messages.
 pub struct Replaying {
+    /// Other nodes' signed messages that the attackers have seen.
     kept: VecDeque<Message>,
+    /// The attackers' own earlier messages.
     own: VecDeque<Outbound>,
     /// The percentage of messages that are followed by an old one.
     often: u64,
@@ -37,9 +39,9 @@ impl Replaying {
 }
 
 impl Strategy for Replaying {
-    fn rewrite(&mut self, context: &mut AttackContext, said: Outbound, out: &mut Vec<Outbound>) {
-        if let Any::Pbft(_) = said.message {
-            self.own.push_back(said.clone());
+    fn rewrite(&mut self, context: &mut AttackContext, sent: Outbound, out: &mut Vec<Outbound>) {
+        if let Any::Pbft(_) = sent.message {
+            self.own.push_back(sent.clone());
             if KEPT_MAX < self.own.len() {
                 self.own.pop_front();
             }
@@ -47,7 +49,7 @@ impl Strategy for Replaying {
                 out.push(self.own[context.prng.below(self.own.len() as u64) as usize].clone());
             }
         }
-        out.push(said);
+        out.push(sent);
     }
 
     fn hears(&mut self, _: &mut AttackContext, _: NodeId, message: &Any) -> MessageFate {
@@ -57,9 +59,9 @@ impl Strategy for Replaying {
         MessageFate::Pass
     }
 
-    fn overhear(&mut self, context: &mut AttackContext, _: NodeId, said: &Message, out: &mut Vec<Outbound>) {
-        match said {
-            Message::Request { .. } | Message::ViewChange(_) | Message::NewView(_) => self.keep(said.clone()),
+    fn overhear(&mut self, context: &mut AttackContext, _: NodeId, sent: &Message, out: &mut Vec<Outbound>) {
+        match sent {
+            Message::Request { .. } | Message::ViewChange(_) | Message::NewView(_) => self.keep(sent.clone()),
             Message::PrePrepare { proposals, .. } => {
                 let batches = proposals.iter().filter_map(quorate_core::wire::pbft::batch_of);
                 batches.for_each(|batch| self.keep(Message::Request { batch }));

@@ -10,14 +10,14 @@ use quorate_core::wire::forward::{Message, Reply};
 pub struct FalseReplies;
 
 impl Strategy for FalseReplies {
-    fn rewrite(&mut self, _: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
-        if let Any::Forward(Message::Replied(reply)) = &mut said.message {
+    fn rewrite(&mut self, _: &mut AttackContext, mut send: Outbound, out: &mut Vec<Outbound>) {
+        if let Any::Forward(Message::Replied(reply)) = &mut send.message {
             if reply.sequence.is_multiple_of(4) {
                 return;
             }
-            falsify(reply, said.from);
+            falsify(reply, send.from);
         }
-        out.push(said);
+        out.push(send);
     }
 }
 

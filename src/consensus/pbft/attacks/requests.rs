@@ -1,4 +1,4 @@
-//! Attack with forged client requests, including the big-MAC client, whose request only some replicas can
+//! Attack with forged client requests, including the "big MAC" attack: a request that only some replicas can
 //! verify (Clement and others, NSDI 2009, 3). Requests are signed here, so a primary must not assign one that
 //! its backups could not verify.
 
@@ -42,8 +42,8 @@ impl ForgedRequests {
 }
 
 impl Strategy for ForgedRequests {
-    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
-        match &mut said.message {
+    fn rewrite(&mut self, context: &mut AttackContext, mut send: Outbound, out: &mut Vec<Outbound>) {
+        match &mut send.message {
             Any::Pbft(Message::PrePrepare { proposals, view, signature })
                 if self.invents && context.prng.chance(1, 3) =>
             {
@@ -58,16 +58,16 @@ impl Strategy for ForgedRequests {
                 *last = Proposal { entry, signature: forged, ..Proposal::default() };
                 let (view, proposals, signature) = (*view, proposals.clone(), *signature);
                 let message = Message::PrePrepare { view, proposals, signature };
-                out.push(outbound(said.from, said.to, context.signed(said.from, message)));
+                out.push(outbound(send.from, send.to, context.signed(send.from, message)));
             }
             // For its own clients' requests, the attacker sends some receivers an invalid signature.
             Any::Forward(forward::Message::Batch { batch, .. }) => {
                 if context.prng.chance(1, 2) {
                     batch.signature = Signature([9; 64]);
                 }
-                out.push(said);
+                out.push(send);
             }
-            _ => out.push(said),
+            _ => out.push(send),
         }
     }
 

@@ -23,7 +23,8 @@ impl TwoFaced {
         TwoFaced { repeats: of_ten(context), forgeries: of_ten(context).min(3), echoes: of_ten(context) }
     }
 
-    fn turn(&self, context: &mut AttackContext, votes: &mut [Vote]) {
+    /// Replaces the digests of some votes with invented ones.
+    fn forge_digests(&self, context: &mut AttackContext, votes: &mut [Vote]) {
         for vote in votes {
             if context.prng.chance(self.forgeries, 10) {
                 vote.digest = Digest([context.prng.below(3) as u8; 32]);
@@ -33,24 +34,24 @@ impl TwoFaced {
 }
 
 impl Strategy for TwoFaced {
-    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
-        if let Any::Pbft(Message::Prepare { votes, .. } | Message::Commit { votes, .. }) = &mut said.message {
-            self.turn(context, votes);
+    fn rewrite(&mut self, context: &mut AttackContext, mut sent: Outbound, out: &mut Vec<Outbound>) {
+        if let Any::Pbft(Message::Prepare { votes, .. } | Message::Commit { votes, .. }) = &mut sent.message {
+            self.forge_digests(context, votes);
             if context.prng.chance(self.repeats, 10) {
-                out.push(said.clone());
+                out.push(sent.clone());
             }
         }
-        out.push(said);
+        out.push(sent);
     }
 
     fn overhear(
         &mut self,
         context: &mut AttackContext,
         _: quorate_core::base::NodeId,
-        said: &Message,
+        sent: &Message,
         out: &mut Vec<Outbound>,
     ) {
-        let (view, votes) = match said {
+        let (view, votes) = match sent {
             Message::PrePrepare { view, proposals, .. } => {
                 let vote = |p: &quorate_core::wire::pbft::Proposal| Vote {
                     slot: p.entry.slot,

@@ -27,7 +27,7 @@ fn replica_with(me: u8, nodes: u8, options: Options) -> Pbft {
     Pbft::new(setup, Instant::ZERO)
 }
 
-/// Delivers a message to a replica and ends its turn.
+/// Delivers a message to a replica, ends its turn (one batch of inputs), and returns its output.
 pub(super) fn tell(replica: &mut Pbft, from: u8, message: Message) -> Outbox {
     let mut out = Outbox::default();
     out.enter(GROUP_ONE);
@@ -390,7 +390,7 @@ fn at(replica: &mut Pbft, now: Instant) -> Outbox {
     out
 }
 /// Fires the replica's status timer.
-fn look(replica: &mut Pbft) -> Outbox {
+fn fire_status_timer(replica: &mut Pbft) -> Outbox {
     let now = replica.peers.status_at();
     at(replica, now)
 }
@@ -432,13 +432,13 @@ fn a_primary_signs_many_assignments_at_once_and_again_on_request() {
     let at_once = shown(&at(&mut one, Instant::ZERO.after(SIGN_PAUSE)));
     assert_eq!(at_once.len(), 1);
     // The signatures are lost in transit.
-    let asks = (0..3).find_map(|_| shown(&look(&mut two)).pop()).expect("it asks");
+    let asks = (0..3).find_map(|_| shown(&fire_status_timer(&mut two)).pop()).expect("it asks");
     let again = shown(&tell(&mut one, 2, asks.clone()));
     assert_eq!(again, at_once);
     assert!(shown(&tell(&mut one, 2, asks)).is_empty(), "each answer costs a signature");
     tell(&mut two, 1, again[0].clone());
     assert!(two.slots.iter().all(|(_, place)| !place.said.is_empty()) && two.slots.count() == 3);
-    assert!(shown(&look(&mut two)).is_empty() && !two.complains());
+    assert!(shown(&fire_status_timer(&mut two)).is_empty() && !two.complains());
 }
 
 #[test]
@@ -447,7 +447,7 @@ fn backups_complain_in_this_view_about_a_primary_that_withholds_signatures() {
     tell(&mut two, 1, unsigned(5));
     let mut asked = 0;
     while !two.complains() {
-        asked += shown(&look(&mut two)).len();
+        asked += shown(&fire_status_timer(&mut two)).len();
         assert!(
             two.peers.status_at() < Instant::ZERO.after(Duration::from_secs(10)),
             "it is patient for ever"
@@ -455,7 +455,7 @@ fn backups_complain_in_this_view_about_a_primary_that_withholds_signatures() {
     }
     assert!(2 <= asked, "{asked}");
     tell(&mut two, 1, signed_later(5));
-    look(&mut two);
+    fire_status_timer(&mut two);
     assert!(!two.complains(), "it was slow");
 }
 

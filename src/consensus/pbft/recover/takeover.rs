@@ -1,5 +1,6 @@
-//! Restarts a PBFT replica from a log that several nodes have written one after another, as the
-//! representatives of a region do (`hierarchical`).
+//! Restarts a PBFT replica from a log that several nodes have written one after another. In the
+//! `hierarchical` protocol, a region acts as one replica, and its nodes take turns at running that replica
+//! from a shared log.
 //!
 //! A node's own snapshot may be older than such a log assumes, because an earlier writer may have fetched a
 //! state that this node lacks.
@@ -46,7 +47,8 @@ impl Pbft {
         Ok(pbft)
     }
 
-    /// Like `recall_settled`, from the state at `slot`, which may be later than the snapshot.
+    /// Records that an origin's batches up to sequence number `last` have taken effect. Unlike in
+    /// `recall_settled`, that is known from the state at `slot`, which may be later than the snapshot.
     pub(crate) fn recall_settled_at(&mut self, origin: Origin, last: u64, slot: Slot) {
         self.requests.recall_ahead(origin, last, slot);
     }

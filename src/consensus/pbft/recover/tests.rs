@@ -32,8 +32,8 @@ fn setup() -> Setup {
         state,
     }
 }
-/// A new-view from the first three replicas. All have reached slot 4, and `collected` of them have discarded
-/// the slots below it.
+/// A new-view from the first three replicas. All have reached the checkpoint at slot 4, and `collected` of
+/// them have discarded the slots below it.
 fn new_view(view: View, collected: u8) -> Message {
     let (reached, none) = (Vote { slot: Slot(4), digest: Digest([4; 32]) }, Signature::NONE);
     let change = |node: u8| {

@@ -1,4 +1,9 @@
-//! Runs the continuous backup on the admin thread: follows the catalog's plan, exchanges reports, and raises alerts.
+//! Runs the continuous backup on the admin thread: follows the *plan* (the backup's settings in the catalog),
+//! exchanges progress reports with the other nodes, and raises alerts.
+//!
+//! The *ledger* tracks how far each group is shipped, and decides what this node ships. A *barrier* is a
+//! linearizable read, which shows that an idle group has no newer writes. *Eventual* groups are eventually
+//! consistent.
 
 use super::ledger::{Active, Ledger, Replica};
 pub use super::routes::{Metrics, check, show, status, want_checkpoints};
@@ -51,8 +56,11 @@ struct StopRecord {
 /// A running backup. Dropping it stops the workers.
 struct Running {
     shipping: Arc<Shipping>,
+    /// The last error, so that a failure is logged only when it begins.
     error: Option<String>,
+    /// Whether the backup had a warning at the last tick, so that the alert is raised only once.
     is_old: bool,
+    /// When the progress file was last written.
     saved: Instant,
 }
 
@@ -62,10 +70,12 @@ impl Drop for Running {
     }
 }
 
+/// Gives the ledger the current members and local replica of each group.
 fn observe(ledger: &mut Ledger, directory: &Directory, now: u64) {
     let (me, latest) = (directory.config().node.id, directory.membership().latest());
-    // The store publishes a catalog before it counts that entry as applied. A witness has only the catalog to
-    // go by.
+    // Read the applied slot before the catalog. The store publishes a catalog before it counts that entry as
+    // applied, so the catalog has every change up to this slot. A witness has no applied slot, and relies on
+    // the catalog alone.
     let has_first = latest.membership.nodes().without(latest.membership.witnesses).contains(me);
     let catalog_slot = if has_first { directory.latest().first().store.applied.get() } else { u64::MAX };
     let groups = directory.latest();
@@ -221,6 +231,7 @@ impl Running {
         Ok(running)
     }
 
+    /// Waits for the next tick. During a flush it waits only briefly, and asks for another upload.
     async fn pause(&self) {
         env::sleep(SHORT_TICK).await;
         if lock(&self.shipping.ledger).is_flushing(now_ms()) {
@@ -229,7 +240,8 @@ impl Running {
         env::timeout(TICK - SHORT_TICK, self.shipping.signals.news.rung()).await;
     }
 
-    /// Takes the reports that have arrived, and sends this node's.
+    /// Takes the reports that have arrived, sends this node's, and starts the barriers that the ledger asks
+    /// for.
     fn exchange(&self, node: &Node) {
         let (shipping, now) = (&self.shipping, now_ms());
         let GroupAccess { directory, caller } = &shipping.access;
@@ -249,7 +261,8 @@ impl Running {
         }
         for (id, confirmed_ms) in barriers {
             let Some(group) = groups.all.get(&GroupId(id)) else { continue };
-            // No capture waits for this marker, so it is a plain read.
+            // A marker is the read that starts a capture of the state. No capture waits for this one, so it
+            // is a plain read.
             let (read, is_ordered) =
                 (Marker([0; 32]).batch(), group.class.protocol.capabilities().is_byzantine());
             caller.call(group.id, read, is_ordered, move |result| {

@@ -1,5 +1,9 @@
-//! The worker that takes checkpoints. In between, it compares the ledger's records with the destination, and
+//! The worker of the continuous backup that takes checkpoints and uploads them in *parts*. In between, it
+//! compares the *ledger* (this node's record of what was shipped) with the objects at the destination, and
 //! deletes objects that are too old.
+//!
+//! A checkpoint is either full, or a *delta* on the one before it, its *base*. A full checkpoint and the
+//! deltas that follow it are a *chain*.
 
 use super::client::DestinationClient;
 use super::compare::Comparer;
@@ -51,6 +55,7 @@ impl StateWorker {
         (ready.into_iter().map(|(group, _)| group).collect(), !waiting.is_empty())
     }
 
+    /// Compares with the destination if that is due, and then takes the checkpoints that are due.
     async fn round(&mut self, shipping: &Shipping) {
         let (mut due, mut is_waiting) = self.due(shipping);
         // Compare first, because a delta needs its base, and repairing a loss needs to know what is left.

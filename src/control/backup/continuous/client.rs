@@ -1,4 +1,4 @@
-//! [`DestinationClient`]: one worker's access to the destination.
+//! [`DestinationClient`]: one worker's access to the destination of the continuous backup. Before it uses the destination, it checks the *marker object*, which names the cluster that the destination belongs to.
 
 use super::objects::{Recipients, Row};
 use super::shipping::{Job, Shipping, Worker};
@@ -18,7 +18,8 @@ pub(super) struct DestinationClient {
     pub shipping: Arc<Shipping>,
     job: Job,
     connection: Option<Connection>,
-    /// False after a failure, until the destination's marker object has been read again.
+    /// Whether the marker object is known to name this cluster. False after a failure, until it has been read
+    /// again.
     is_claimed: bool,
     /// The buffer of the last object. Allocating one per object would cost as much in page faults as the
     /// encryption does.
@@ -59,6 +60,8 @@ impl DestinationClient {
         Ok(Connection { plan: plan.clone(), destination, recipients: Recipients::parse(&plan.recipients)? })
     }
 
+    /// Runs a blocking request, after checking the marker object unless `is_claimed`. If that object was
+    /// missing or wrong, the whole destination is marked as unverified.
     async fn with<T>(
         &mut self,
         request: impl FnOnce(&Connection) -> Result<T, Failure>,
@@ -92,6 +95,7 @@ impl DestinationClient {
         self.with(|connection| call(&connection.destination)).await
     }
 
+    /// Encodes an object, encrypts it if the plan has keys, and uploads it.
     pub async fn put(&mut self, name: &str, rows: Vec<Row>, payload: &[u8]) -> Result<(), Failure> {
         let mut sealed = std::mem::take(&mut self.sealed);
         let put = self.with(|Connection { destination, recipients, .. }| {

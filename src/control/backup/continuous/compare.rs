@@ -1,9 +1,13 @@
-//! [`Comparer`]: finds the objects that the destination has lost.
+//! [`Comparer`]: finds the objects that the destination of the continuous backup has lost, by comparing its listings with the *ledger*, this node's record of what was shipped.
 //!
 //! Requests to a bucket cost money, so it reads only names. Each node checks the marker object that names the
 //! cluster, its own description, and the checkpoints of the groups that it ships. The node that ships group 1
 //! also counts the log objects, and reads headers only around a loss. The same listings serve retention. The
 //! pause after a listing grows with its length.
+//!
+//! A log object's header has one *row* per group, with the slots that it holds. A *stretch* is a run of log
+//! objects from one node, with their number. A *chain* is a full checkpoint and the *deltas* that build on
+//! it.
 
 use super::client::DestinationClient;
 use super::inventory::{Inventory, Key, key_of};
@@ -18,7 +22,8 @@ use std::ops::Range;
 
 const DIRECTORY_PAUSE_MS: u64 = 4000;
 const BUCKET_PAUSE_MS: u64 = 60_000;
-/// This amounts to one request to a bucket every two seconds, the same rate as for the log.
+/// The extra pause for each listed name. This amounts to one request to a bucket every two seconds, the same
+/// rate as for the log.
 const PAUSE_MS_PER_NAME: u64 = 2;
 /// A listing is reused for the checkpoints that begin within this time.
 const FRESH_MS: u64 = 1000;
@@ -27,6 +32,7 @@ const MARKER_PERIOD_MS: u64 = 24 * 3600 * 1000;
 /// While any node ships, every group has a row in some log object within this time.
 const NEIGHBOURS_MS: u64 = 4 * TAKEOVER_MS;
 
+/// The ledger's progress of each group, and whether this node ships the group.
 type Records = SortedMap<u32, (Progress, bool)>;
 
 #[derive(Default)]
@@ -52,6 +58,8 @@ impl Comparer {
         self.has_listed && !self.has_failed
     }
 
+    /// Whether to compare now. `precedes_checkpoints` says that checkpoints are about to be taken, which need
+    /// a recent listing.
     pub fn is_due(&self, shipping: &Shipping, precedes_checkpoints: bool) -> bool {
         let (now, due_ms) = (now_ms(), shipping.comparison_due_ms.get());
         // The clock may have been set back.
@@ -69,12 +77,12 @@ impl Comparer {
     pub async fn run(&mut self, client: &mut DestinationClient) -> Result<(), Failure> {
         let shipping = client.shipping.clone();
         let signals = &shipping.signals;
-        let begun = (signals.comparisons.begin(), signals.doubts.begin());
+        let request_counts = (signals.comparisons.begin(), signals.doubts.begin());
         let outcome = self.compare(client, &shipping).await;
         (self.ended_ms, self.has_failed) = (now_ms(), outcome.is_err());
         if outcome.is_ok() {
-            signals.comparisons.finish(begun.0);
-            signals.doubts.finish(begun.1);
+            signals.comparisons.finish(request_counts.0);
+            signals.doubts.finish(request_counts.1);
         }
         signals.news.ring();
         outcome
@@ -95,6 +103,8 @@ impl Comparer {
         }
     }
 
+    /// Lists the destination, reports lost checkpoints and log objects to the ledger, deletes useless and
+    /// expired objects, and schedules the next comparison.
     async fn compare(&mut self, client: &mut DestinationClient, shipping: &Shipping) -> Result<(), Failure> {
         // Read the records first, so that everything that they name was written before the listings.
         let (records, stretches, retention_ms) = {
@@ -105,7 +115,8 @@ impl Comparer {
         let with_log = is_log_due && records.get(&GROUP_ONE.0).is_some_and(|(_, is_own)| *is_own);
         self.has_listed = records.values().any(|(_, is_own)| *is_own);
         let (inventory, log) = list(client, self.has_listed, with_log).await?;
-        let (earlier, severed) = (std::mem::take(&mut self.intact), self.update_from_inventory(&inventory));
+        let (earlier, broken_deltas) =
+            (std::mem::take(&mut self.intact), self.update_from_inventory(&inventory));
         let now = now_ms();
         for (id, (record, _)) in records.iter().filter(|(_, (_, is_own))| *is_own) {
             let (mut ledger, intact) = (lock(&shipping.ledger), self.intact_of(*id));
@@ -122,7 +133,9 @@ impl Comparer {
         }
         // Delete deltas with a broken chain, because a restore could not tell from their names that they are
         // useless. A locked bucket may refuse.
-        for delta in severed.iter().filter(|it| records.get(&it.group).is_some_and(|(_, is_own)| *is_own)) {
+        for delta in
+            broken_deltas.iter().filter(|it| records.get(&it.group).is_some_and(|(_, is_own)| *is_own))
+        {
             let _ = client.delete(&delta.name()).await;
         }
         let least_ms = if client.is_metered() { BUCKET_PAUSE_MS } else { DIRECTORY_PAUSE_MS };
@@ -137,7 +150,8 @@ impl Comparer {
         } else if is_log_due {
             *lock(&shipping.retention_error) = None;
         }
-        // A node that has only just begun, and ships nothing yet, has compared nothing.
+        // Compare again soon if the node has only just started. It ships nothing yet, so it has compared
+        // nothing.
         let has_listened = lock(&shipping.ledger).has_listened(now);
         shipping.comparison_due_ms.set(if has_listened {
             due_after(inventory.parts.len())
@@ -157,15 +171,15 @@ impl Comparer {
         let ever = self.known.iter().copied().chain(inventory.part_counts().into_keys());
         let missing = SortedSet::from_iter(ever.filter(|key| !listed.contains(key)));
         let chain_of = |it: &Checkpoint| [it.group.into(), it.node.into(), it.root_ms]..key_of(it);
-        let (severed, intact): (Vec<_>, Vec<_>) =
+        let (broken_deltas, intact): (Vec<_>, Vec<_>) =
             inventory.complete().into_iter().partition(|it| missing.range(chain_of(it)).next().is_some());
         self.intact = intact
             .chunk_by(|one, next| one.group == next.group)
             .map(|it| (it[0].group, it.to_vec()))
             .collect();
         self.known = listed;
-        self.known.extend(severed.iter().flat_map(|it| missing.range(chain_of(it))).copied());
-        severed
+        self.known.extend(broken_deltas.iter().flat_map(|it| missing.range(chain_of(it))).copied());
+        broken_deltas
     }
 
     /// Rewrites the marker object before a lifecycle rule can expire it, and deletes objects that are too
@@ -184,6 +198,8 @@ impl Comparer {
         retention::clean(client, inventory, &self.intact, log, retention_ms).await.and(renewed)
     }
 
+    /// Finds the stretches with fewer objects than were written, reads the headers around them, and reports
+    /// each group's missing slots to the ledger.
     async fn compare_log(
         &mut self,
         client: &mut DestinationClient,
@@ -284,13 +300,15 @@ fn add_row(rows: &mut Vec<(u64, Row)>, time: u64, row: Row) {
 struct Loss {
     from_ms: u64,
     to_ms: u64,
+    /// The indexes of those objects in the listing.
     objects: Range<usize>,
 }
 
 impl Loss {
     fn around(log: &[(u64, String)], [from_ms, to_ms]: [u64; 2]) -> Loss {
         let position = |time: u64| log.partition_point(|(other, _)| *other < time);
-        // The cluster may have been down before or after.
+        // Start from the nearest listed objects, because the cluster may have been down before or after the
+        // loss.
         let before_ms = log[..position(from_ms)].last().map_or(from_ms, |(time, _)| *time);
         let after_ms = log.get(position(to_ms + 1)).map_or(to_ms, |(time, _)| *time);
         let objects = position(before_ms.saturating_sub(NEIGHBOURS_MS))..position(after_ms + NEIGHBOURS_MS);

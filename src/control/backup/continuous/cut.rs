@@ -4,6 +4,9 @@
 //! The groups' leaders have different clocks. So a cut by time alone could keep a transaction that has run in
 //! one partition, but lack its part in another. It could also keep the end of a resize, but lack keys that
 //! were copied before.
+//!
+//! A transaction across partitions first sends each group its *part*, and then runs in numbered *steps*.
+//! `until` is the time to restore.
 
 use super::SKEW_MS;
 use quorate_core::base::{GroupId, SortedMap};
@@ -24,6 +27,7 @@ struct Seen {
     /// The number and the first slot of each step, in ascending order. The commit counts as the step
     /// `COMMIT`.
     steps: Vec<(u32, u64)>,
+    /// All groups that take part in the transaction.
     groups: Vec<GroupId>,
 }
 
@@ -44,7 +48,8 @@ pub(crate) struct Scan {
     pub last: u64,
     /// The entries up to this time are in the checkpoint, and were not scanned.
     from_ms: u64,
-    has_passed: bool,
+    /// Whether an entry after the time to restore has been seen.
+    is_past_until: bool,
     transactions: SortedMap<Id, Seen>,
 }
 
@@ -53,12 +58,13 @@ impl Scan {
         Scan { last: slot, from_ms, ..Scan::default() }
     }
 
-    /// Takes the next entry. `is_owner` says that the group serves keys at `until`.
+    /// Takes the next entry. `is_owner` says that the group serves keys at `until`. The cut of such a group
+    /// also includes any later entry that a resize has copied keys with.
     pub fn add(&mut self, entry: &Entry, until: u64, is_owner: bool) {
         let (slot, body) =
             (entry.slot.0, if entry.kind == EntryKind::Batch { &entry.body.bytes()[..] } else { &[] });
-        self.has_passed |= until < entry.stamp.0;
-        if !self.has_passed || is_owner && quorate_store::is_import(body) {
+        self.is_past_until |= until < entry.stamp.0;
+        if !self.is_past_until || is_owner && quorate_store::is_import(body) {
             self.last = slot;
         }
         if body.first() != Some(&OPCODE) || entry.stamp.0.saturating_add(RECENT_MS) < until {

@@ -17,17 +17,17 @@ use std::time::Duration;
 /// fill the disk below it.
 const MARKER: &str = "quorate-backup.json";
 const FORMAT: u64 = 1;
-/// A twentieth of a directory's file system is kept free, up to this. That is more than a node's reserve on
-/// the same disk.
+/// A twentieth of a directory's file system is kept free, but at most this many bytes. That is more than the
+/// reserve that a node on the same disk keeps for itself.
 const SPARED_BYTES_MAX: u64 = 4 << 30;
 
 /// Where a continuous backup is stored.
 pub struct Destination {
     address: String,
-    place: Place,
+    backend: Backend,
 }
 
-enum Place {
+enum Backend {
     Directory(PathBuf),
     Bucket(Box<Bucket>),
     Simulated(Arc<dyn SimulatedStore>),
@@ -62,11 +62,11 @@ impl Destination {
     /// Parses a directory path, or `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`. Makes no request.
     pub fn parse(address: &str, credentials_file: Option<&Path>) -> Result<Destination, Failure> {
         if let Some(store) = SIMULATED.with_borrow(Clone::clone) {
-            return Ok(Destination { address: address.into(), place: Place::Simulated(store) });
+            return Ok(Destination { address: address.into(), backend: Backend::Simulated(store) });
         }
-        let place = match address.split_once("://") {
-            None => Place::Directory(address.into()),
-            Some(("s3", _)) => Place::Bucket(Box::new(
+        let backend = match address.split_once("://") {
+            None => Backend::Directory(address.into()),
+            Some(("s3", _)) => Backend::Bucket(Box::new(
                 Bucket::parse(address, credentials_file).map_err(|why| failure(Kind::Usage, why))?,
             )),
             Some((scheme, _)) => {
@@ -75,28 +75,28 @@ impl Destination {
                 return Err(failure(Kind::Usage, message));
             }
         };
-        Ok(Destination { address: address.into(), place })
+        Ok(Destination { address: address.into(), backend })
     }
 
     /// Makes requests retry through an outage or throttling, as a restore should. `report` receives the
     /// reason for each wait. Without this, requests fail within seconds, so that another node can take over.
     pub fn with_long_retries(mut self, report: impl Fn(&str) + Send + Sync + 'static) -> Destination {
-        if let Place::Bucket(bucket) = &mut self.place {
+        if let Backend::Bucket(bucket) = &mut self.backend {
             bucket.use_long_retries(Box::new(report));
         }
         self
     }
 
     pub(crate) fn is_directory(&self) -> bool {
-        matches!(self.place, Place::Directory(_))
+        matches!(self.backend, Backend::Directory(_))
     }
 
     pub(crate) fn lacks_directory(&self) -> bool {
-        matches!(&self.place, Place::Directory(root) if !fs::is_directory(root))
+        matches!(&self.backend, Backend::Directory(root) if !fs::is_directory(root))
     }
 
     pub(crate) fn simulated_latency(&self) -> Duration {
-        if let Place::Simulated(store) = &self.place { store.latency() } else { Duration::ZERO }
+        if let Backend::Simulated(store) = &self.backend { store.latency() } else { Duration::ZERO }
     }
 
     /// The error for a destination that is unreachable or refuses, which says nothing about the object.
@@ -137,7 +137,7 @@ impl Destination {
     /// none becomes this cluster's.
     pub(crate) fn claim(&self, cluster: &str, may_take: bool) -> Result<(), Failure> {
         if may_take && self.cluster()?.is_none() {
-            if let Place::Directory(root) = &self.place {
+            if let Backend::Directory(root) = &self.backend {
                 std::fs::create_dir_all(root).map_err(|error| self.failed("write", MARKER, error))?;
             }
             self.write_marker(cluster)?;
@@ -151,8 +151,8 @@ impl Destination {
         if let Some(owner) = self.cluster()? {
             return self.check_owner(&owner, cluster).map(|()| false);
         }
-        // Require two non-empty folders, because one object can end up below a mount that vanishes while it
-        // is written.
+        // The directory counts as mounted only if two of its folders have objects. A single object can end up
+        // below the mount point, if the mount vanishes while it is written.
         let is_used = |folder: &&str| self.list(folder).is_ok_and(|names| !names.is_empty());
         if self.is_directory() && [NODES, CHECKPOINTS, LOG].into_iter().filter(is_used).count() < 2 {
             let cure = "mount it, or if its volume is new, repeat `quorate ctl backup start --to` with it";
@@ -196,12 +196,12 @@ impl Destination {
 
     /// The names in a folder, without the folder's prefix, in ascending order.
     pub(crate) fn list(&self, folder: &str) -> Result<Vec<String>, Failure> {
-        let names = match &self.place {
-            Place::Directory(root) => unless_missing(fs::list(&root.join(folder))).map(|paths| {
+        let names = match &self.backend {
+            Backend::Directory(root) => unless_missing(fs::list(&root.join(folder))).map(|paths| {
                 paths.iter().filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect()
             }),
-            Place::Bucket(s3) => s3.list(folder),
-            Place::Simulated(store) => store.list(folder),
+            Backend::Bucket(s3) => s3.list(folder),
+            Backend::Simulated(store) => store.list(folder),
         };
         let mut names: Vec<String> = names.map_err(|error| self.failed("list", folder, error))?;
         names.arrange();
@@ -209,17 +209,17 @@ impl Destination {
     }
 
     pub(crate) fn delete(&self, name: &str) -> Result<(), Failure> {
-        let deleted = match &self.place {
-            Place::Directory(root) => fs::remove(&root.join(name)),
-            Place::Bucket(s3) => s3.delete(name),
-            Place::Simulated(store) => store.delete(name),
+        let deleted = match &self.backend {
+            Backend::Directory(root) => fs::remove(&root.join(name)),
+            Backend::Bucket(s3) => s3.delete(name),
+            Backend::Simulated(store) => store.delete(name),
         };
         unless_missing(deleted).map_err(|error| self.failed("delete", name, error))
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        match &self.place {
-            Place::Directory(root) => {
+        match &self.backend {
+            Backend::Directory(root) => {
                 let path = root.join(name);
                 fs::create_directory(fs::parent(&path))?;
                 let spared = |size: u64| (size / 20).min(SPARED_BYTES_MAX) + bytes.len() as u64;
@@ -233,19 +233,19 @@ impl Destination {
                 fs::File::open(&path)?.descriptor().into_iter().for_each(page_cache::release);
                 Ok(())
             }
-            Place::Bucket(s3) => s3.put(name, bytes),
-            Place::Simulated(store) => store.put(name, bytes),
+            Backend::Bucket(s3) => s3.put(name, bytes),
+            Backend::Simulated(store) => store.put(name, bytes),
         }
     }
 
     fn read(&self, name: &str, first: Option<u64>) -> io::Result<Vec<u8>> {
-        match &self.place {
-            Place::Directory(root) => {
+        match &self.backend {
+            Backend::Directory(root) => {
                 let (file, mut bytes) = (std::fs::File::open(root.join(name))?, Vec::new());
                 file.take(first.unwrap_or(OBJECT_BYTES_MAX)).read_to_end(&mut bytes).map(|_| bytes)
             }
-            Place::Bucket(s3) => s3.get(name, first),
-            Place::Simulated(store) => store.get(name, first),
+            Backend::Bucket(s3) => s3.get(name, first),
+            Backend::Simulated(store) => store.get(name, first),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! [`Inventory`]: which checkpoints of a destination have all their objects, judging by names alone.
+//! [`Inventory`]: which checkpoints of a continuous backup have all their objects, judging by names alone. A checkpoint is stored in *parts*, and may be a delta on earlier checkpoints, its *bases*.
 
 use super::objects::{Checkpoint, numbers};
 use quorate_core::base::{SortedMap, SortedSet};

@@ -1,6 +1,6 @@
-//! Continuous backup: the nodes ship their groups' checkpoints and log entries to a directory or an S3
-//! bucket, from which the state of any moment can be rebuilt. `docs/internals/storage.md#continuous-backup`
-//! describes the design and the objects.
+//! Continuous backup: the nodes ship their groups' checkpoints and log entries to the *destination*, a
+//! directory or an S3 bucket, from which the state of any moment can be rebuilt. A [`Plan`] in the catalog
+//! configures it. `docs/internals/storage.md#continuous-backup` describes the design and the objects.
 //!
 //! - `ledger` decides which node ships what, without I/O. `agent` feeds it, and `routes` shows its status.
 //! - Two workers do the slow work, each on its own thread: `upload`, and `checkpoints` with `compare` and
@@ -62,7 +62,7 @@ pub fn warning(status: &Status) -> Option<String> {
             "the continuous backup has lost objects of {group}, and cannot restore the present until that has a new checkpoint; {error}"
         ));
     }
-    // The first checkpoints take as long as copying all data.
+    // Allow 60 times as long at the start, because the first checkpoints take as long as copying all data.
     let is_starting = status.restorable_ms.is_none() && status.error.is_none() && status.gaps.is_empty();
     if plan.alert_ms.saturating_mul(if is_starting { 60 } else { 1 }) < status.age_ms {
         let holder = status.held_back_by.as_ref().map_or_default(|group| format!(", held back by {group}"));

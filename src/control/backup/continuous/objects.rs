@@ -1,17 +1,20 @@
-//! The names and the bytes of a continuous backup's objects. Times are milliseconds since the Unix epoch.
+//! The names and the bytes of a continuous backup's objects. Times are milliseconds since the Unix epoch. A
+//! checkpoint is either full or a *delta* on the one before it. A full checkpoint, the *root*, and its deltas
+//! are a *chain*.
 //!
 //! ```text
 //! nodes/POSITION                                         a `Description`
 //! log/TIME-NODE                                          the entries that the header's rows list, each row's as one LZ4 block
 //! checkpoints/GROUP-TIME-NODE-ROOT-SLOT-STAMP-PARTS      empty; it is written after its parts
-//! parts/GROUP-TIME-NODE-NUMBER                           a part of a packed snapshot file (`snapshot_files::format`)
+//! parts/GROUP-TIME-NODE-NUMBER                           a part of a compressed snapshot file (`snapshot_files::format`)
 //! dropped/GROUP-TIME                                     empty
 //!
 //! object   "QUOSHIP1" · length u32 · `Header` as JSON in an LZ4 block · checksum 32 · payload · checksum 32
 //! ```
 //!
 //! The first checksum is the BLAKE3 hash of the name and all bytes before it, and the second that of the
-//! first and the payload. Only the payload is encrypted, with age, so retention and most checks need no key.
+//! first and the payload. Only the payload is encrypted, with the `age` format, so retention and most checks
+//! need no key.
 
 use super::super::deployment::Deployment;
 use super::{Destination, Failure, Kind, damaged, failure};
@@ -42,20 +45,22 @@ pub struct Header {
     pub rows: Vec<Row>,
 }
 
-/// Describes the entries of one group in one log object. If there are none, `first` is `last + 1`.
+/// Describes the entries of one group in one log object: the slots `first` to `last`. If there are none,
+/// `first` is `last + 1`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Row {
     pub group: u32,
     pub first: u64,
     pub last: u64,
-    /// No later entry has this time or an earlier one.
+    /// The group's log is complete up to this time: every entry after `last` has a later timestamp.
     pub through_ms: u64,
     /// The compressed length of the row's block. `bytes` is the length of its entries.
     pub stored_bytes: u32,
     pub bytes: u32,
     /// The group was dropped at `through_ms`.
     pub is_dropped: bool,
+    /// The group is eventually consistent, so only its checkpoints are shipped.
     pub is_eventual: bool,
 }
 
@@ -271,7 +276,8 @@ impl Identities {
         Ok(all)
     }
 
-    /// Reads and verifies an object. The payload is `None` if it is encrypted, and there is no key at all.
+    /// Reads and verifies an object. Returns its header, its payload and its stored length. The payload is
+    /// `None` if it is encrypted, and there is no key at all.
     pub fn check(
         &self,
         destination: &Destination,

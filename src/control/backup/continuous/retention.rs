@@ -1,4 +1,5 @@
-//! Deletes the objects that no restore within the retention time needs. It reads only names and headers.
+//! Deletes the objects of the continuous backup that no restore within the retention time needs. It reads
+//! only names and headers.
 
 use super::client::DestinationClient;
 use super::inventory::{Inventory, key_of};
@@ -19,7 +20,8 @@ pub(super) async fn delete(client: &mut DestinationClient, checkpoint: &Checkpoi
     Ok(())
 }
 
-/// Deletes the expired objects. `intact` has the checkpoints of `inventory` that can be restored.
+/// Deletes the expired objects, in this order: checkpoints, log objects, parts without a checkpoint, and the
+/// records of dropped groups. `intact` has the checkpoints of `inventory` that can be restored.
 pub(super) async fn clean(
     client: &mut DestinationClient,
     inventory: &Inventory,

@@ -19,7 +19,7 @@ const COMPARISON_WITHIN: Duration = Duration::from_secs(1);
 
 /// The backup as this node sees it.
 pub fn status(directory: &Directory) -> Status {
-    // The agent follows the catalog only at the next tick.
+    // Take the plan from the catalog, because the running backup adopts a new one only at its next tick.
     let (plan, now_ms) = (Plan::of(&directory.latest().catalog), now_ms());
     let since = |plan: &Option<Plan>| plan.as_ref().map(|plan| plan.since_ms);
     let status = Shipping::of(directory).map(|it| it.status()).filter(|it| since(&it.plan) == since(&plan));
@@ -70,7 +70,8 @@ pub async fn check(context: &Context, request: &Request) -> Response {
     let try_all = move || -> Result<(), Failure> {
         Recipients::parse(&plan.recipients)?;
         let destination = Destination::parse(&plan.to, plan.credentials_file.as_deref())?;
-        // Do not create the directory of a running backup, because it has then vanished with its mount.
+        // Do not create the directory of a running backup. If it is missing, its file system is no longer
+        // mounted.
         destination.claim(&cluster, may_create && !(is_running && destination.lacks_directory()))?;
         destination.put(&name, b"check")?;
         destination.list(NODES)?;

@@ -1,4 +1,4 @@
-//! [`Shipping`]: what the agent shares with the two workers while a backup runs, and the status that follows from it.
+//! [`Shipping`]: the state that the continuous backup's agent (its task on the admin thread) shares with the two workers, and the status that follows from it. One worker uploads the log, and the other takes checkpoints.
 
 use super::ledger::{Ledger, TAKEOVER_MS};
 use super::{Plan, Status};
@@ -48,8 +48,8 @@ impl Requests {
     pub fn begin(&self) -> u64 {
         self.wanted.get()
     }
-    pub fn finish(&self, begun: u64) {
-        self.served.set(begun);
+    pub fn finish(&self, request_count: u64) {
+        self.served.set(request_count);
     }
 }
 
@@ -61,8 +61,9 @@ pub(super) struct Signals {
     pub rounds: Requests,
     /// Requests for an upload round that also writes this node's description.
     pub descriptions: Requests,
+    /// Requests to compare the destination's objects with the record of what was shipped.
     pub comparisons: Requests,
-    /// Requests for comparisons that must finish before anything is known about the destination.
+    /// Like `comparisons`, but until one has finished, the status reports the backup as unverified.
     pub doubts: Requests,
     /// Requests to stop, because the node is shutting down. The agent serves them by shipping the end of the
     /// log.
@@ -71,8 +72,10 @@ pub(super) struct Signals {
 
 pub(super) struct Shipping {
     pub access: GroupAccess,
+    /// The record of how far each group is shipped.
     pub ledger: Mutex<Ledger>,
     workers: [Worker; 2],
+    /// The state that is being captured for a checkpoint. Dropping it ends that checkpoint.
     pub capture: Mutex<Option<Capture>>,
     pub signals: Signals,
     /// When the next comparison with the destination is due.

@@ -1,4 +1,7 @@
-//! [`Timeline`]: which moments the checkpoints and log rows of a backup cover, and which objects restore a given moment. It does no I/O.
+//! [`Timeline`]: which moments the checkpoints and log objects of a continuous backup cover, and which objects restore a given moment. It does no I/O.
+//!
+//! A *row* describes the entries of one group in one log object, and its `through_ms` is the time up to which
+//! they are complete. *Eventual* groups are eventually consistent, and have checkpoints but no log.
 
 use super::objects::{Checkpoint, Row};
 use super::{SKEW_MS, show_time};
@@ -51,6 +54,7 @@ pub(crate) struct Shortfall {
 }
 
 impl Group {
+    /// Follows the rows from `checkpoint`, or from the empty state, up to the first hole or the time `until`.
     fn route(&self, checkpoint: Option<Checkpoint>, until: u64) -> Route {
         let mut route =
             Route { checkpoint, rows: Vec::new(), through_ms: checkpoint.map_or(0, |it| it.taken_ms) };
@@ -79,6 +83,7 @@ impl Group {
     }
 }
 
+/// Adds a span, and merges it with those that it overlaps or touches.
 fn add(spans: &mut Spans, [from, to]: [u64; 2]) {
     let touching =
         spans.extract_if(.., |[begin, end]| *begin <= to.saturating_add(1) && from <= end.saturating_add(1));
@@ -116,8 +121,9 @@ impl Timeline {
         self.0.get(&id)?.checkpoints.iter().rfind(|it| it.timestamp_ms <= until).copied()
     }
 
-    /// The route to a group's state at `until`, or else the one that comes closest. Because other groups have
-    /// other clocks, it extends a little further if it can, and begins `margin` earlier.
+    /// The route to a group's state at `until`, or else the one that comes closest. The groups' clocks
+    /// differ, so if possible the route extends a little beyond `until`, and begins with a checkpoint that is
+    /// `margin` older.
     pub fn route(&self, id: u32, until: u64, margin: u64) -> Option<Route> {
         let group = self.0.get(&id)?;
         let starts = [until.saturating_sub(margin), until].map(|time| self.checkpoint(id, time));

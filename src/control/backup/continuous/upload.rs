@@ -1,4 +1,8 @@
-//! The worker that ships the log, and this node's description.
+//! The worker of the continuous backup that uploads the log, and this node's description (the settings that a
+//! restore needs).
+//!
+//! A log object has one *row* of entries per group. A *stretch* is a run of this node's log objects, whose
+//! count is recorded so that a lost one is noticed.
 
 use super::super::deployment::Deployment;
 use super::Failure;
@@ -28,7 +32,8 @@ const STRETCH_OBJECTS_MAX: u64 = 4096;
 struct Packer {
     /// The entries of one row.
     plain: Vec<u8>,
-    /// Only its beginning is in use. The rest stays initialised, because the compressor needs that.
+    /// The compressed rows. Only the beginning is in use. The rest stays initialised, because the compressor
+    /// needs that.
     blocks: Vec<u8>,
 }
 
@@ -60,6 +65,7 @@ struct LogWorker {
     /// The objects written since the last failure. A failure ends a stretch, because it is unknown whether
     /// that object exists.
     stretch: Option<Stretch>,
+    /// When the node's description was last uploaded.
     described: Option<Instant>,
 }
 
@@ -84,7 +90,8 @@ pub(super) async fn run(shipping: Arc<Shipping>) {
         // nodes ship all groups.
         worker.described = worker.described.filter(|_| has_more.is_some());
         signals.rounds.finish(requested);
-        // Upload early at a fraction of the buffer, to leave time for the report to reach the other members.
+        // Upload early once a sixteenth of the buffer for unshipped entries is used. The other members free
+        // their copies only when this node's progress report reaches them.
         let full_bytes = lock(&shipping.ledger).plan.buffer_bytes / 16;
         let used = &shipping.access.directory.storage().unshipped_bytes;
         while env::since(began) < LOG_PERIOD && !shipping.is_stopped() {
@@ -98,7 +105,8 @@ pub(super) async fn run(shipping: Arc<Shipping>) {
 }
 
 impl LogWorker {
-    /// Returns whether more is waiting.
+    /// Uploads the description if it is due, and then one log object. Returns whether more entries are
+    /// waiting.
     async fn round(&mut self) -> Result<bool, Failure> {
         let shipping = self.client.shipping.clone();
         let (descriptions, retention_ms) =

@@ -1,4 +1,7 @@
 //! [`verify`]: reads all objects of a continuous backup, and says which moments it can restore.
+//!
+//! A checkpoint is stored in *parts*. It is either full or a *delta* on the one before it, its *base*. A full
+//! checkpoint and its deltas are a *chain*.
 
 pub(crate) mod search;
 
@@ -92,8 +95,8 @@ impl Verified {
         checkpoints.iter().filter(&mut is_usable).copied().collect()
     }
 
-    /// Warns of deltas that may lack a base. Only a delta's encrypted content names its base, but the parts
-    /// of a base remain if the object that completes it is lost.
+    /// Warns of deltas that may lack their base. Only a delta's encrypted content names its base, so this
+    /// looks for parts without a checkpoint object within a chain. Such parts remain if that object is lost.
     fn check_chains(&mut self, checkpoints: &[Checkpoint], parts: &[String]) {
         for [group, taken_ms, node, _] in
             parts.iter().filter_map(|name| objects::numbers(name)).filter(|it| it[3] == 0)
@@ -111,14 +114,16 @@ impl Verified {
         }
     }
 
+    /// Fills in the spans that can be restored, the gaps between them, and what is missing.
     fn add_times(&mut self, timeline: &Timeline, Listing { nodes, log, checkpoints }: &Listing) {
         // Clamp the spans, because a state that has long been unchanged is also valid for times before the
         // backup began.
-        let begun =
+        let first_object_ms =
             log.iter().map(|it| it.0).chain(checkpoints.iter().map(|it| it.taken_ms)).min().unwrap_or(0);
-        let spans = timeline.spans().into_iter().filter(|[_, to]| begun <= *to);
-        self.spans = spans.map(|[from, to]| [from.max(begun), to]).collect();
-        // Retention keeps the bases of deltas without their log.
+        let spans = timeline.spans().into_iter().filter(|[_, to]| first_object_ms <= *to);
+        self.spans = spans.map(|[from, to]| [from.max(first_object_ms), to]).collect();
+        // A break before the oldest log object is no gap, because retention keeps old checkpoints as bases of
+        // deltas but deletes their log.
         let logged_ms = log.first().map_or(u64::MAX, |(time, _)| *time);
         let between = self.spans.array_windows().map(|[[_, end], [begin, _]]| [*end, *begin]);
         self.gaps = between.filter(|[end, _]| logged_ms <= *end).collect();

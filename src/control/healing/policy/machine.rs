@@ -40,7 +40,9 @@ const CONTAINED_MAX: Duration = Duration::from_secs(600);
 /// A failed change of members is tried again after this time.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// Advances the machine. It starts at most one action.
+/// Advances the machine. It starts at most one action. In order, it checks the running action, records the
+/// nodes' reports, opens and closes incidents, lifts unsafe restrictions, decides on each incident, resumes a
+/// failed change, does maintenance, and raises warnings.
 pub(crate) fn step(state: &mut State, view: &View, policy: &Healing) -> Vec<Event> {
     let mut machine = Machine { state, view, policy, events: Vec::new() };
     machine.advance();
@@ -114,6 +116,8 @@ impl Machine<'_> {
         }
     }
 
+    /// Checks the progress of a restriction of node `id`. Once its outcome is known, this trains the bandit
+    /// and ends the action.
     fn advance_restriction(
         &mut self,
         action: &Action,
@@ -198,14 +202,14 @@ impl Machine<'_> {
         update(drained, &|node, before| if node.is_up { node.is_drained } else { before });
         update(queuing, &|node, before| if node.is_up { node.is_queue_requested } else { before });
         update(sole_holders, &|node, before| {
-            let is_apart =
+            let is_cut_off =
                 node.finding.as_ref().is_some_and(|it| it.fault == Fault::Unreachable && it.is_confirmed);
             // A node that answers reports its queued writes, so only a silent node needs this guess.
             let may_have_queued = node.is_host_silent && !queuing.is_empty();
             let holds = 0 < node.queued_writes
-                || (is_apart && may_have_queued)
-                || (is_apart && (node.is_up || node.is_host_silent) && node.takes_writes_alone);
-            holds || (before && (!node.is_up || is_apart))
+                || (is_cut_off && may_have_queued)
+                || (is_cut_off && (node.is_up || node.is_host_silent) && node.takes_writes_alone);
+            holds || (before && (!node.is_up || is_cut_off))
         });
     }
 
@@ -329,6 +333,7 @@ impl Machine<'_> {
         }
     }
 
+    /// Decides on each incident that has no running action: start one, wait, or alert the operator.
     fn diagnose(&mut self) {
         let view = self.view;
         let mut found: Vec<(u32, &Node, &Finding)> =
@@ -367,9 +372,11 @@ impl Machine<'_> {
         }
     }
 
+    /// Chooses the next restriction for a suspect. The bandit chooses if clients may be suffering. Otherwise
+    /// leadership is moved away as a precaution.
     fn decide_suspect(&self, id: u32, node: &Node, incident: &Incident) -> Decision {
-        let is_left = |step: &Step| self.view.applies(*step, node) && !incident.tried.contains(step);
-        let steps: Vec<Step> = Step::ALL.into_iter().filter(is_left).collect();
+        let is_untried = |step: &Step| self.view.applies(*step, node) && !incident.tried.contains(step);
+        let steps: Vec<Step> = Step::ALL.into_iter().filter(is_untried).collect();
         let is_harmful = self.view.is_harmful(node);
         let chosen = match is_harmful {
             true => self.state.bandit.choose(&incident.cause, &steps),
@@ -390,6 +397,7 @@ impl Machine<'_> {
         }
     }
 
+    /// Decides whether to replace a node that is unreachable or proven Byzantine.
     fn decide_lost(&self, id: u32, node: &Node, finding: &Finding, incident: &Incident) -> Decision {
         let is_away = finding.fault == Fault::Unreachable;
         let is_drained = is_away && self.state.drained.contains(&id);
@@ -407,7 +415,8 @@ impl Machine<'_> {
                 }
                 "no quorum confirms the fault, so it is not replaced; check its links and the nodes' admin endpoints"
             }
-            // An interrupted replacement leaves the old node as a learner.
+            // A learner is not replaced, unless an earlier attempt has failed. An interrupted replacement
+            // leaves the old node as a learner.
             (_, None) if !node.is_voter => {
                 "it is a learner; start it, or remove it with `quorate ctl members remove`"
             }
@@ -480,7 +489,7 @@ impl Machine<'_> {
                     None,
                     "a node holds more data than `quorate ctl healing grow` allows",
                 );
-                // Advice would otherwise be repeated in every round.
+                // Start the cool-down, because the advice would otherwise be repeated in every round.
                 if view.mode != HealingMode::Act {
                     self.state.ended_ms = view.now_ms;
                 }

@@ -29,7 +29,8 @@ use std::ops::Range;
 /// The position of the signature in `Signed::bytes`.
 const SIGNATURE: Range<usize> = 8..72;
 
-/// The positions of a hybrid signature of `size` bytes in a request of `length` bytes. The cosignature ends the request.
+/// The byte positions of a signature of `size` bytes in a request of `length` bytes. The classical half is at
+/// `SIGNATURE`, and the post-quantum half, if any, ends the request.
 fn signature_positions(length: usize, size: usize) -> impl Iterator<Item = usize> {
     SIGNATURE.chain(length.saturating_sub(size.saturating_sub(SIGNATURE.len()))..length)
 }
@@ -72,6 +73,7 @@ pub struct Terms {
     pub number: u64,
     /// The threshold keys, which are encrypted to their recipients.
     pub dealings: Vec<String>,
+    /// The number of stages.
     pub stages: usize,
 }
 
@@ -94,6 +96,7 @@ pub struct Presigned {
     digests: SortedMap<u8, String>,
     /// The operator's signature of the fields above.
     seal: String,
+    /// This member's share, in hexadecimal.
     pub share: String,
 }
 

@@ -51,7 +51,8 @@ pub struct State {
     pub grow_above: Option<u64>,
 }
 
-/// A lack of redundancy that the next failure would expose.
+/// A lack of redundancy that the next failure would expose: an unusable spare, or a class that tolerates
+/// fewer failures than it should.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Warning {
     /// The spare that is unusable; `None` for the tolerance of the classes.
@@ -137,6 +138,7 @@ pub struct Incident {
     pub text: String,
     /// The steps in force. Invariant: empty unless the fault is `Suspected`.
     pub restrictions: SortedSet<Step>,
+    /// The steps that have been tried in this incident.
     pub tried: SortedSet<Step>,
     /// When the fault was first seen to be gone.
     pub clear_ms: Option<u64>,

@@ -56,6 +56,7 @@ pub(crate) struct Node {
     pub takes_writes_alone: bool,
     pub is_drained: bool,
     pub queued_writes: u64,
+    /// Whether a client has asked the node for queued writes since its start.
     pub is_queue_requested: bool,
     pub is_diverged: bool,
     pub leads: bool,

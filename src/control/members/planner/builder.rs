@@ -1,5 +1,10 @@
 //! [`Builder`] collects the steps of a plan, and tracks the membership and the catalog that those steps would
 //! produce.
+//!
+//! An *operation* is a change of one node, which is recorded in the catalog while it is in progress so that
+//! another command can continue it. It edits group 1's membership, and *moves* the replicas of the other
+//! groups. In a protocol *with learners*, such as Raft, nodes join and leave as learners. In a
+//! Byzantine-tolerant one, each edit is a single request that the operator signs.
 
 mod layout;
 mod restore;
@@ -29,10 +34,13 @@ pub(super) struct Builder<'a> {
     pub options: &'a Options,
     /// The operator that signs every step, when a replacement is signed in advance (`rehearse`).
     operator: Option<(&'a dyn Operator, &'a Resolved)>,
+    /// The membership of group 1 after the steps so far.
     nodes: Membership,
+    /// The catalog after the steps so far.
     catalog: Catalog,
     /// The new nodes, for which the executor waits.
     awaited: NodeSet,
+    /// Whether the operations are recorded in the catalog.
     is_recorded: bool,
     steps: Vec<Step>,
     warnings: Vec<String>,
@@ -115,6 +123,7 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
+    /// Whether the membership and all groups already are as the operation would leave them.
     fn has_nothing_left(&self, operation: &Operation) -> bool {
         let moves = Moves { request: Some(self.move_of(operation)), ..Moves::default() };
         let is_reached = match goal(&operation.change) {
@@ -166,10 +175,14 @@ impl<'a> Builder<'a> {
         }
     }
 
+    /// Plans an operation in a protocol with learners: the edits of group 1 one by one, with the other groups
+    /// moving before a node loses its vote, or else at the end.
     fn through_learners(&mut self, operation: &Operation, goal: &Goal) -> Result<(), Failure> {
         let (change, observed, mut has_moved) = (&operation.change, self.observed, false);
         self.awaited.extend(change.recipient().map(MemberId::position));
-        // The leader can neither sign a promotion nor move other groups.
+        // A new voter that is not running yet is *staged*: the leader promotes it later by itself. That needs
+        // a cluster of one unsigned group, because the leader can neither sign a promotion nor move other
+        // groups.
         let is_staged = matches!(change, NodeChange::Add(_, MemberRole::Voter | MemberRole::Witness))
             && !observed.joiner_runs
             && observed.has_one_group()
@@ -204,6 +217,8 @@ impl<'a> Builder<'a> {
         if has_moved { Ok(()) } else { self.move_all(operation) }
     }
 
+    /// Plans an operation in a protocol without learners: admits the new node, moves the other groups, and
+    /// removes the old node.
     fn at_once(&mut self, operation: &Operation) -> Result<(), Failure> {
         let Operation { change, faulty, accepts_loss, .. } = operation;
         if let Some(new) = change.joiner() {
@@ -224,6 +239,7 @@ impl<'a> Builder<'a> {
         self.edit(Edit::Remove(old), *faulty)
     }
 
+    /// Adds the step that lets a leaving node finish its clients' writes, if that node is running.
     fn release(&mut self, operation: &Operation) {
         let runs = |id: &MemberId| {
             plan::is_member(*id, &self.nodes) && self.observed.answering.contains(id.position())
@@ -232,6 +248,7 @@ impl<'a> Builder<'a> {
         self.steps.extend(operation.change.leaver().filter(runs).map(release));
     }
 
+    /// Plans an edit of group 1 that is not part of an operation.
     pub fn edit_alone(&mut self, edit: &Edit) -> Result<(), Failure> {
         match (self.next_members(edit, self.options.faulty)?, edit) {
             (_, Edit::AddClient(client)) => self.set_client(edit, client.id, Some(client.signing_key)),
@@ -243,14 +260,17 @@ impl<'a> Builder<'a> {
         }
     }
 
+    /// Adds a step that waits until the leader would accept `edit`, where such a check is possible.
     fn check(&mut self, edit: &Edit) {
-        // A check would reveal the edit's signature, which the members release to healing only when the edit
-        // is due. Planned catalog versions are unsigned, so only the observed version shows that the cluster
-        // once had a Byzantine-tolerant class.
+        // Skip the check for a replacement that was signed in advance. It would need the edit's signature,
+        // which the members release to healing only when the edit is due. Test the observed catalog, because
+        // the planned versions are unsigned and do not show that the cluster once had a Byzantine-tolerant
+        // class.
         if self.options.by_healing && self.observed.catalog.needs_signature(&self.catalog) {
             return;
         }
-        // The leader refuses a key that the classes do not have yet.
+        // A key rotation cannot be checked in advance, because the leader refuses a key that the classes do
+        // not have yet.
         if self.has_learners() && (self.observed.has_one_group() || !matches!(edit, Edit::Rekey(_))) {
             self.steps.push(Step::Check(edit.clone()));
         }
@@ -290,6 +310,7 @@ impl<'a> Builder<'a> {
         Move { region, faulty: *faulty, ..stages::between(&self.nodes, change.leaver(), change.recipient()) }
     }
 
+    /// Plans the moves of the other groups that an operation needs.
     fn move_all(&mut self, operation: &Operation) -> Result<(), Failure> {
         // A forced change may leave no quorum to write the catalog, and a change signed in advance must be
         // valid at any catalog version.
@@ -369,6 +390,7 @@ impl<'a> Builder<'a> {
         self.move_classes(Moves::default())
     }
 
+    /// Simulates the stages of `moves`, checking each, and adds one step for all of them.
     fn move_classes(&mut self, moves: Moves) -> Result<(), Failure> {
         let mut sentences = Vec::new();
         for count in 0..stages_max(&self.catalog) {
@@ -406,6 +428,8 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
+    /// Makes `next` the simulated catalog, with its threshold keys and, when signing in advance, its
+    /// signature.
     fn publish(&mut self, next: Catalog) -> Result<(), Failure> {
         let operator = self.operator.map(|(operator, _)| operator);
         self.catalog = deal_with(next, |recipients| match operator {

@@ -163,6 +163,7 @@ impl Observed {
         self.level != 0
     }
 
+    /// Whether group 1 is the only group whose members would have to change.
     pub(super) fn has_one_group(&self) -> bool {
         self.catalog.classes.iter().all(|class| class.placed_ids().is_empty())
     }
@@ -170,7 +171,7 @@ impl Observed {
 
 /// Plans the remaining steps of a request.
 pub fn plan(observed: &Observed, request: &Request, options: &Options) -> Result<Plan, Failure> {
-    play(Builder::new(observed, options), request)
+    simulate(Builder::new(observed, options), request)
 }
 
 /// Makes `operator` produce in advance every signature and threshold key dealing that healing needs to
@@ -188,11 +189,15 @@ pub(crate) fn rehearse(
     let rules = Rules { operator: Some(operator.public()), ..Rules::of(config) };
     let observed = Observed::new(rules, nodes.clone(), catalog.clone(), level, up);
     let options = Options { by_healing: true, ..Options::default() };
-    play(Builder::new(&observed, &options).signed_by(operator, config), &Request::Replace(old, new.clone()))
-        .map(drop)
+    simulate(
+        Builder::new(&observed, &options).signed_by(operator, config),
+        &Request::Replace(old, new.clone()),
+    )
+    .map(drop)
 }
 
-fn play(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure> {
+/// Simulates a request on the builder, and returns the resulting plan.
+fn simulate(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure> {
     let (observed, options) = (builder.observed, builder.options);
     check_supported(observed.rules.protocol, request, options)?;
     let (nodes, catalog) = (&observed.membership, &observed.catalog);

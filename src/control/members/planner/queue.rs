@@ -18,6 +18,8 @@ pub(super) struct Queue {
     pub due: usize,
 }
 
+/// Adds `change` to the unfinished operations. If it repeats one, that operation is continued. If it concerns
+/// the same node as one, it replaces that one. Otherwise it may go first only by the exception above.
 pub(super) fn enqueue(observed: &Observed, change: NodeChange, options: &Options) -> Result<Queue, Failure> {
     let (mut operations, nodes) = (observed.catalog.sections.operations.clone(), &observed.membership);
     if let Some(at) = operations.iter().position(|it| is_same(&it.change, &change)) {
@@ -37,7 +39,8 @@ pub(super) fn enqueue(observed: &Observed, change: NodeChange, options: &Options
         let first = earlier.change.joiner().filter(|first| leaver.is_some() && is_member(first.id, nodes));
         match (first, change.joiner()) {
             (None, _) => (),
-            // The first successor may hold some of the groups already.
+            // The new node of the earlier replacement may hold some of the groups already, so it is replaced
+            // too.
             (Some(first), Some(second)) if is_down(first.id) => {
                 due.push(begin(NodeChange::Replace(first.id, second.clone()), options));
             }
@@ -127,6 +130,7 @@ pub(super) fn undo_moves(catalog: &Catalog) -> Result<Vec<(String, MemberId)>, F
     }
 }
 
+/// Creates the operation for a new change.
 fn begin(change: NodeChange, options: &Options) -> Operation {
     let Options { faulty, accept_data_loss: accepts_loss, by_healing, .. } = *options;
     Operation { change, faulty, accepts_loss, by_healing, is_final: false, is_undo: false }

@@ -1,5 +1,8 @@
 //! [`search_scripts`] finds the commands that Lua scripts have called, in a continuous backup. The log has
 //! only the scripts, so they are run again.
+//!
+//! A *row* holds the entries of one group in one log object. A *route* is a checkpoint and the rows to replay
+//! on it, and its *cut* is the last slot to apply.
 
 use super::{Extraction, Replay, describe, unwritable};
 use crate::backup::continuous::verify::search::{FOUND_MAX, Place, Search, shown};
@@ -57,7 +60,7 @@ pub fn search_scripts<S: AsRef<Path>, E: From<Failure>>(
 }
 
 impl Replay<'_> {
-    /// Returns a warning for each group with scripts that it cannot run.
+    /// Replays the scripts of every group. Returns a warning for each group with scripts that it cannot run.
     fn search(&mut self, search: &mut Search, progress: &mut dyn Progress) -> Result<Vec<String>, Failure> {
         while self.widen()? {}
         let (mut known, mut warnings) = (self.read_nodes(None)?.0, Vec::new());
@@ -97,8 +100,9 @@ impl Replay<'_> {
         }
     }
 
-    /// Replays one group's scripts. Returns the time of the last script that cannot be replayed, because the
-    /// backup lacks the state before it.
+    /// Replays one group's scripts. `scripts` maps the first slot with a script in each row to the last such
+    /// slot and its time. Returns the time of the last script that cannot be replayed, because the backup
+    /// lacks the state before it.
     fn search_group(
         &mut self,
         group: &Group,

@@ -2,6 +2,7 @@
 
 use super::{Chunks, SortedMap};
 
+/// Yields the entries of `front`, then those of each array in `middle`, then those of `back`.
 pub struct Iter<'a, K, V> {
     pub(super) front: &'a [(K, V)],
     pub(super) middle: &'a [Vec<(K, V)>],

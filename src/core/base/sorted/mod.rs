@@ -40,6 +40,7 @@ pub struct SortedMap<K, V> {
 pub struct Entry<'a, K, V> {
     map: &'a mut SortedMap<K, V>,
     key: K,
+    /// The key's position if it is present, or else the position at which to insert it.
     at: Result<Position, Position>,
 }
 
@@ -100,6 +101,7 @@ impl<K, V> SortedMap<K, V> {
         }
     }
 
+    /// The body of `retain`. It is not generic over the closure, so it is compiled only once per type of map.
     #[inline(never)]
     fn retain_dyn(&mut self, is_kept: &mut dyn FnMut(&K, &mut V) -> bool) {
         let (mut used, mut len) = (0, 0);
@@ -116,6 +118,7 @@ impl<K, V> SortedMap<K, V> {
             list.truncate(used.max(1));
         }
     }
+    /// Returns the position after the last entry.
     fn end(&self) -> Position {
         let last = self.chunks.len() - 1;
         (last, self.chunks[last].len())
@@ -228,6 +231,7 @@ impl<K: Ord, V> SortedMap<K, V> {
             [first, middle @ .., last] => Iter { front: &first[start.1..], middle, back: &last[..end.1] },
         }
     }
+    /// Returns the position of a range's start bound or, with `is_end`, of its exclusive end.
     fn position(&self, bound: Bound<&K>, is_end: bool) -> Position {
         let (key, is_after) = match bound {
             Bound::Unbounded => return if is_end { self.end() } else { (0, 0) },

@@ -38,6 +38,8 @@ impl<T, F: FnMut(&T, &T) -> Ordering> Items for (&mut [T], F) {
     }
 }
 
+/// Sorts stably through a trait object. Long slices are sorted by ordering their indexes, and then applying
+/// that permutation cycle by cycle.
 #[inline(never)]
 fn sort(len: usize, items: &mut dyn Items) {
     if len <= SHORT_MAX {

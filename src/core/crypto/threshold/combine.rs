@@ -1,7 +1,8 @@
-//! [`Combiner`]: collects shares, combines them, and verifies the result once. It verifies single shares only when that fails.
+//! [`Combiner`]: collects the members' shares of a threshold signature or decryption, combines them, and verifies the result once. It verifies single shares only when that fails.
 //!
-//! A check costs two pairings, unless `2 * needed - 1` shares lie on one polynomial. At least `needed` of those come from correct members,
-//! so that polynomial is the dealer's.
+//! `needed` is the threshold, and the *base* is the curve point that each member multiplies by its part of
+//! the secret. A check costs two pairings, unless `2 * needed - 1` shares lie on one polynomial. At least
+//! `needed` of those come from correct members, so that polynomial is the dealer's.
 
 use super::{Base, G1, G1_BYTES, PublicKeys, Share, abscissa};
 use crate::base::canary::{self, Canary};
@@ -90,7 +91,8 @@ impl Combiner {
         self.combine(keys, base, report)
     }
 
-    /// Verifies the chosen shares one by one. Returns whether any was invalid.
+    /// Verifies the first `needed` shares one by one, and removes and reports the invalid ones. Returns
+    /// whether there were any.
     fn remove_invalid(
         &mut self,
         keys: &PublicKeys,

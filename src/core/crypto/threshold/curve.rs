@@ -147,7 +147,8 @@ pub(super) fn pair_equally(left: (&G1, &G2), right: (&G1, &G2)) -> bool {
     }
 }
 
-/// The sign flag, zeros, and the smaller of the scalar and its negative.
+/// Encodes a stand-in point, given as its discrete logarithm `log`. The bytes are the sign flag, zeros, and
+/// the smaller of the scalar and its negative.
 fn encode_log<const N: usize>(log: Scalar) -> [u8; N] {
     let (plus, minus) = (log.to_bytes_le(), (-log).to_bytes_le());
     let mut bytes = [0; N];

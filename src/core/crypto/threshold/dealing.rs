@@ -67,6 +67,8 @@ impl Dealing {
         Dealing::build(&recipients.into(), dealer, seed).expect("there are more than f recipients")
     }
 
+    /// Deals both keys, and encrypts each member's shares. `one_time` and `ring` are the dealer's one-time
+    /// public key and its key ring.
     fn build(
         recipients: &Recipients,
         (one_time, ring): (VerifyingKey, Keyring),
@@ -140,6 +142,7 @@ impl Dealing {
         Dealing::decode(&from_hex(&text.to_ascii_lowercase())?)
     }
 
+    /// Returns the members' rows, each with an id and that member's encrypted shares.
     fn rows(&self) -> &[u8] {
         &self.0[HEADER_BYTES..][..usize::from(self.0[HEADER_BYTES - 1]) * ROW_BYTES]
     }
@@ -153,7 +156,8 @@ impl Recipients {
         *hasher.finalize().as_bytes()
     }
 
-    /// One seed yields unrelated secrets for different recipients.
+    /// Derives a secret for `purpose` from the seed. The recipients are hashed in, so one seed yields
+    /// unrelated secrets for different recipients.
     fn derive(&self, purpose: &str, seed: &[u8; 32]) -> Zeroizing<[u8; 32]> {
         let mut hasher = blake3::Hasher::new_derive_key(purpose);
         Zeroizing::new(*hasher.update(seed).update(&self.digest()).finalize().as_bytes())

@@ -4,8 +4,9 @@
 //! ciphertext   U = r * g1 (48) · W = r * H(label, U, V) (96) · V = message XOR stream(r * x * g1)
 //! ```
 //!
-//! `W` proves that the sender knew `r`, and binds the label. Without it, a Byzantine member could present another member's `U` as its own,
-//! and have the group decrypt that message early.
+//! `r` is the sender's random nonce, `x` is the group's shared secret, `g1` is the curve's generator, and `H`
+//! hashes to the curve. `W` proves that the sender knew `r`, and binds the label. Without it, a Byzantine
+//! member could present another member's `U` as its own, and have the group decrypt that message early.
 
 use super::{Base, Combined, G1, G1_BYTES, G2, G2_BYTES, PublicKeys, draw, pair_equally};
 use bytes::Bytes;
@@ -18,7 +19,9 @@ const PROOF_DOMAIN: &[u8] = b"QUORATE-V01-CS01-with-BLS12381G2_XMD:SHA-256_SSWU_
 /// A ciphertext whose proof has been verified, so that members may release their shares for it.
 #[derive(Clone, Debug)]
 pub struct Ciphertext {
+    /// `U`, the point that each member multiplies by its secret to make a decryption share.
     base: Base,
+    /// `V`, the encrypted message.
     masked: Bytes,
 }
 
@@ -65,12 +68,14 @@ impl Ciphertext {
     }
 }
 
+/// Computes `H(label, U, V)`.
 fn challenge(label: &[u8], base: &[u8; G1_BYTES], masked: &[u8]) -> G2 {
     let mut hasher = blake3::Hasher::new_derive_key("quorate threshold encryption proof");
     hasher.update(blake3::hash(label).as_bytes()).update(base).update(masked);
     G2::hash(hasher.finalize().as_bytes(), PROOF_DOMAIN)
 }
 
+/// XORs `bytes` with the key stream of `key`, which both encrypts and decrypts.
 fn mask(key: &[u8; G1_BYTES], bytes: &mut [u8]) {
     let mut stream =
         blake3::Hasher::new_derive_key("quorate threshold encryption stream").update(key).finalize_xof();

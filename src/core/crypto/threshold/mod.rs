@@ -1,8 +1,12 @@
 //! Threshold signatures (Boldyreva 2003) and threshold encryption (Baek and Zheng 2003) on BLS12-381.
 //!
-//! A trusted dealer splits a secret `x` with Shamir's scheme. Both uses compute `x * P` for a [`Base`] point `P` from any `needed`
-//! [`Share`]s: for a signature, `P` is the hash of the message; for decryption, it is part of the ciphertext. The result is unique, so it
-//! does not depend on which members contributed. Deal separate keys for signing and for decryption.
+//! A trusted dealer splits a secret `x` with Shamir's scheme. Both uses compute `x * P` for a [`Base`] point
+//! `P` from any `needed` [`Share`]s: for a signature, `P` is the hash of the message; for decryption, it is
+//! part of the ciphertext. The result is unique, so it does not depend on which members contributed. Deal
+//! separate keys for signing and for decryption.
+//!
+//! `g1` and `g2` are the generators of the curve's two groups, and `x_i` is the part of the secret that
+//! member `i` holds.
 
 mod combine;
 mod curve;
@@ -111,6 +115,7 @@ impl PublicKeys {
         })
     }
 
+    /// Returns the key against which the shares of `member` are verified.
     fn of(&self, member: NodeId) -> Option<&G2> {
         self.members.iter().find(|(id, _)| *id == member).map(|(_, key)| key)
     }
@@ -166,11 +171,13 @@ impl Share {
     }
 }
 
+/// Returns the point at which the dealer's polynomial is evaluated for `member`, which is its id.
 fn abscissa(member: NodeId) -> Scalar {
     Scalar::from(u64::from(member.0))
 }
 
-/// Reduces twice as many bytes as a scalar has, so that the bias is negligible.
+/// Draws a random scalar from `stream`. It reduces twice as many bytes as a scalar has, so that the bias is
+/// negligible.
 fn draw(stream: &mut blake3::OutputReader) -> Scalar {
     let mut wide = Zeroizing::new([0; 64]);
     stream.fill(&mut *wide);

@@ -43,7 +43,7 @@ fn invalid_shares_are_reported_once_and_do_not_change_the_result() {
     let ((keys, secrets), base) = (dealt(1), Base::of_message(b"m"));
     let with_x =
         |x: u8| Share(std::array::from_fn(|at| [0x80, 0, x][usize::from(0 < at) + usize::from(at == 47)]));
-    // The stand-in has no such point.
+    // Find a curve point outside the subgroup. The simulator's stand-in for the curve has no such point.
     let outside_subgroup = (1..=255).map(with_x).find(|share| share.point().is_some()).unwrap_or(with_x(0));
     let identity = Share(G1Affine::identity().to_compressed());
     for bad in [

@@ -1,7 +1,8 @@
 //! [`Control`]: the packets of an eventually consistent group that coordinate changes of members and the deletion of expired keys. They need feature level 4.
 //!
-//! A *host* is a node that currently holds a replica of the group. A *hidden* key has expired, but is not
-//! deleted yet.
+//! A *host* is a node that currently holds a replica of the group. A replica consists of a protocol *core*,
+//! which talks to its peers, and a *store*, which holds the data. Its *vector* is its version vector. A
+//! *hidden* key has expired, but is not deleted yet.
 
 use super::{Dot, Packet, Reader, VersionVector, Writer};
 use crate::base::{Body, Stamp};
@@ -33,7 +34,7 @@ pub struct Status {
     /// The epoch of the sender's set of hosts. The sender accepts nothing more from a replica outside that
     /// set.
     pub epoch: u64,
-    /// The generation of the sender's id.
+    /// The generation of the sender's id, which counts the earlier members with the same position.
     pub generation: u64,
     /// The sender's stage.
     pub stage: Stage,
@@ -41,7 +42,7 @@ pub struct Status {
     pub vector: VersionVector,
     /// The vector includes all writes that the sender has accepted before this time.
     pub time: Stamp,
-    /// The total of the receiver's vector, as far as the sender knows it.
+    /// The number of writes in the receiver's vector, as far as the sender knows it.
     pub acknowledged: u64,
     /// The receiver's stage, as far as the sender knows it.
     pub acknowledged_stage: Stage,

@@ -8,8 +8,8 @@ const TAKEN: u8 = 18;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Former {
-    /// The removed replica offers its writes. The fields are the generation of its id and its final version
-    /// vector.
+    /// The removed replica offers its writes. The fields are the generation of its id (the number of earlier
+    /// members with its position) and its final version vector.
     Offer(u64, VersionVector),
     /// A current replica has durably merged the offer with this vector.
     Taken(VersionVector),

@@ -172,7 +172,7 @@ impl Changes<'_> {
     }
 }
 
-/// A store's state after an entry.
+/// A store's state after an entry, which it reports to its core.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
     /// The incarnation in the last [`Message::Start`].
@@ -192,16 +192,16 @@ pub enum Message<'a> {
     Status {
         /// The sender's vector.
         vector: VersionVector,
-        /// The total of the receiver's vector, as far as the sender knows it.
+        /// The number of writes in the receiver's vector, as far as the sender knows it.
         acknowledged: u64,
         /// Whether the receiver has yet to acknowledge `vector`.
         wants_reply: bool,
     },
-    /// Store to all other stores.
+    /// Store to all other stores: new writes.
     Update(Update<'a>),
     /// Core to the source's store: asks for the hashes of the children of these nodes.
     HashRequest(RequestId, Nodes),
-    /// The source's store to the store that is being repaired.
+    /// The source's store to the store that is being repaired: the answer to `HashRequest`.
     Hashes {
         /// The request's id.
         id: RequestId,
@@ -216,14 +216,16 @@ pub enum Message<'a> {
     ChangeRequest(ChangeRequest<'a>),
     /// The source's store to the store that is being repaired.
     Changes(Changes<'a>),
-    /// Core to store, after each start and each abandoned repair: discard what is staged, and report.
+    /// Core to store, after each start and each abandoned repair: discard the changes that an unfinished
+    /// repair has staged, and send a `Report`.
     Start {
         /// This replica.
         me: NodeId,
         /// This node's incarnation.
         boot: u64,
     },
-    /// Core to store: all members have these writes, and this replica has all writes that are concurrent with them.
+    /// Core to store: delete the tombstones that this vector covers. All members have these writes, and this
+    /// replica has all writes that are concurrent with them.
     Collect(VersionVector),
     /// Store to core.
     Report(Report),

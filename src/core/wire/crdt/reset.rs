@@ -8,7 +8,8 @@ const DONE: u8 = 16;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reset {
-    /// Asks a peer to forget the sender's progress. The field is the sender's incarnation.
+    /// Asks a peer to forget the sender's progress. The field is the sender's incarnation, which identifies
+    /// the current run of its process.
     Request(u64),
     /// The answer to `Request`. It repeats the request's incarnation. Its vector includes every lost write of
     /// the receiver that the sender has or will ever have.

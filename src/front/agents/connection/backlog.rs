@@ -28,7 +28,8 @@ const BUFFER_AFTER: Duration = Duration::from_millis(50);
 /// How long a client with a full backlog may read nothing. A client that was seen reading with a full backlog
 /// gets `Options::stall_max` instead.
 const REJECT_AFTER: Duration = Duration::from_secs(3);
-/// Replaces both longer timeouts while the unsent replies of all connections exceed their limit.
+/// Replaces `REJECT_AFTER` and `Options::stall_max` while the unsent replies of all connections exceed their
+/// limit.
 const CUT_AFTER: Duration = Duration::from_secs(1);
 /// Input counts as progress in steps of this size, so that a trickle does not keep a connection open.
 const PROGRESS_BYTES: u64 = 64 << 10;
@@ -48,6 +49,7 @@ pub(crate) struct Backlog {
 /// sent.
 #[derive(Clone, Copy)]
 pub(crate) struct Stall {
+    /// `Flow::sent` when the stall began.
     sent: u64,
     since: Instant,
     /// `Connection::received` in steps of [`PROGRESS_BYTES`], and when that last changed.
@@ -129,7 +131,8 @@ impl Connection {
             (*since, *before, backlog.is_reader) = (now, after, true);
         }
         let until = since.after(allowed(backlog));
-        // Time with a full backlog does not count against the client if it may write again.
+        // Restart the timeout for closing the connection, because the client cannot send input while its
+        // backlog is full.
         stall.input.1 = now;
         self.stall = Some(stall);
         Verdict::Wait { until, reads: false }

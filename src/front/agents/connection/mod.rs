@@ -31,6 +31,7 @@ pub(crate) struct Connection {
     /// Distinguishes this connection's I/O completions from those of an earlier connection with the same
     /// index.
     pub generation: u32,
+    /// The unparsed input.
     pub rest: Rest,
     /// Why the last run ended.
     pub stop: Stop,
@@ -58,7 +59,9 @@ pub(crate) struct Connection {
     pub counted: (usize, usize),
     /// Set while the connection is held because of its unread replies.
     pub stall: Option<Stall>,
+    /// Set while commands are buffered because the client is blocked or does not read its replies.
     pub backlog: Option<Backlog>,
+    /// Set once all remaining commands are to be answered with errors.
     pub rejection: Option<Rejection>,
     /// Set while large values are being sent to the client.
     pub fetcher: Option<Box<Fetcher>>,

@@ -1,4 +1,5 @@
-//! Closes the connections of a node that cannot serve them, so that Sentinel clients move (`shared::discovery`).
+//! Closes the connections of a node that cannot serve them, so that Sentinel clients move to another node
+//! (`shared::discovery`).
 
 use super::Take;
 use quorate_runtime::io::Driver;
@@ -13,7 +14,8 @@ impl Take {
         }
         for index in 0..self.connections.len() {
             let Some(conn) = self.connections[index].as_mut() else { continue };
-            // Stale reads and queued writes need no quorum.
+            // Keep the connections that fall back to stale reads and queued writes, which need no quorum,
+            // unless the node was removed.
             if self.context.is_removed || !conn.session.fallback.is_on {
                 conn.ended = true;
                 self.follow_up(index as u32, driver);

@@ -38,6 +38,8 @@ impl Take {
         woken.len() + if self.context.subscribers.is_idle() { 0 } else { self.deliver(driver) }
     }
 
+    /// Passes published messages to their subscribers, and closes the subscribers that have failed. Returns
+    /// how much was done.
     #[inline(never)]
     fn deliver(&mut self, driver: &mut dyn Driver) -> usize {
         let SessionContext { subscribers, directory, options, unsent, .. } = &mut self.context;

@@ -52,7 +52,9 @@ pub struct TakePorts {
 pub struct Take {
     context: SessionContext,
     ports: TakePorts,
+    /// Sends each batch to its group's shard or to the coordinator.
     dispatcher: Dispatcher,
+    /// This agent's index in its event loop, which its I/O tokens carry.
     slot: u8,
     listener: Option<Fd>,
     /// The client port that the shards share, on a node with several shards.
@@ -61,6 +63,7 @@ pub struct Take {
     /// `connections_max`.
     arrivals: VecDeque<Fd>,
     connections: Vec<Option<Connection>>,
+    /// The unused indexes of `connections`.
     free: Vec<u32>,
     /// The connections that were not authenticated when they were opened, by client id.
     unauthenticated: Unauthenticated<u32>,
@@ -84,7 +87,8 @@ pub struct Take {
     /// Warnings for the log. `warnings_dropped` counts those that did not fit since they were last taken.
     warnings: Vec<String>,
     warnings_dropped: u64,
-    /// The value of `Settled::broken` at the last check.
+    /// The value of `Settled::broken`, which counts the connections whose sends have failed, at the last
+    /// check.
     broken: u64,
     /// When the next timer of a connection expires, or the next search for connections that do not read is
     /// due.
@@ -98,7 +102,8 @@ pub struct Take {
     activity: Activity,
     /// The `Access::epoch` whose users have been applied to all connections.
     users_epoch: u64,
-    /// The last request of the `Census` that this front end has answered.
+    /// The number of the last request to list or kill connections (see `census`) that this front end has
+    /// answered.
     census: u64,
     /// The value of `Discovery::disconnections` that this front end has acted on.
     disconnections: u64,
@@ -194,6 +199,8 @@ impl Take {
 
     // ---- New connections ----
 
+    /// Queues an accepted socket for a session, or refuses it if the node is draining or has too many
+    /// connections.
     fn arrive(&mut self, fd: Fd, driver: &mut dyn Driver) {
         if self.context.draining {
             return driver.submit(Op::Close { fd }, Token { agent: self.slot, value: REFUSAL });
@@ -343,6 +350,7 @@ impl Take {
         true
     }
 
+    /// Passes the plans that a connection's session has made to `Reply`.
     fn hand_plans(&mut self, index: u32) {
         for plan in self.context.plans.drain(..) {
             assert!(
@@ -426,7 +434,8 @@ impl Take {
         }
     }
 
-    /// Deals with a connection that does not read its replies, or is blocked (`backlog`). Returns whether to read from it despite its hold.
+    /// Handles a connection that does not read its replies, or is blocked (`backlog`). `hold` is the reason
+    /// not to read from it. Returns whether to read from it anyway.
     fn stall(&mut self, index: u32, hold: Option<Hold>, driver: &dyn Driver) -> bool {
         let Some(conn) = self.connections[index as usize].as_mut() else { return false };
         if conn.finished || hold != Some(Hold::Unread) {
@@ -682,6 +691,7 @@ impl Take {
         self.follow_up(index, driver);
     }
 
+    /// Runs received bytes, or buffers them if the connection is waiting.
     fn take_in(&mut self, index: u32, bytes: &[u8]) {
         let Some(conn) = self.connections[index as usize].as_mut() else { return };
         conn.received += bytes.len() as u64;

@@ -6,8 +6,8 @@ use crate::replies::plan::Plan;
 use quorate_runtime::io::Driver;
 
 impl Take {
-    /// Counts a new connection as open. At the limit, it displaces an unauthenticated connection, preferably
-    /// of this front end.
+    /// Counts a new connection as open, and returns false if it must be refused. At the limit, it displaces
+    /// (closes) an unauthenticated connection, preferably of this front end.
     pub(super) fn admit(&mut self, driver: &mut dyn Driver) -> bool {
         // Serve the other front ends' requests first, or one displaced connection would be counted for two
         // new ones.
@@ -30,6 +30,7 @@ impl Take {
         }
     }
 
+    /// Closes one unauthenticated connection, and returns whether there was one.
     fn displace(&mut self, driver: &mut dyn Driver) -> bool {
         // Connections that have authenticated since they arrived leave the list only here, so that commands pay nothing for it.
         while 0 < self.ports.plans.space()

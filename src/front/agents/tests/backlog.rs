@@ -1,4 +1,4 @@
-//! Clients that write a long pipeline before they read.
+//! Tests clients that write a long pipeline before they read any reply.
 
 use super::*;
 

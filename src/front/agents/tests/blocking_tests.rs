@@ -1,4 +1,4 @@
-//! Blocking commands: when the front end asks again, and that the client gets one reply.
+//! Tests blocking commands: when the front end repeats them, and that the client gets exactly one reply.
 
 use super::*;
 use quorate_resp::Op as Opcode;

@@ -42,7 +42,8 @@ pub(crate) struct Largest {
     bounds: Bounds,
     /// The logical bytes that the writes in flight can add.
     growth: u64,
-    /// The longest arguments of the writes in the current period, and in the previous one.
+    /// The longest arguments of the writes in the current period, and in the previous one. A period ends once
+    /// the write batch with which it began is answered.
     sent: [Sent; 2],
     /// The number of the write batch at which the current period began. Invariant: every write before the
     /// previous period is answered, so the store's published sizes include it.
@@ -109,6 +110,7 @@ impl Sent {
         let cell = &mut self.cells[(hash >> (64 - SENT_BITS)) as usize];
         *cell = (*cell).max(u32::try_from(longest).unwrap_or(u32::MAX));
     }
+    /// The longest argument that may have been written to a key with this hash.
     fn under(&self, hash: u64) -> u64 {
         let cell = self.cells.get((hash >> (64 - SENT_BITS)) as usize);
         self.all.max(cell.copied().unwrap_or(0).into())

@@ -1,4 +1,5 @@
-//! `ACL`. Changes go through the log of group 1, with their passwords hashed. The other subcommands are answered from the shard's table.
+//! The `ACL` command. A change of users goes through the log of group 1 as the internal command `SETACL`,
+//! with its passwords hashed. The other subcommands are answered from the front end's copy of the user table.
 
 use super::guard::{check_outer, named};
 use crate::arguments::Args;
@@ -82,6 +83,8 @@ impl Session {
         self.taken(context, outcome)
     }
 
+    /// Validates and submits `ACL SETUSER`, `DELUSER` or `SETGROUP`. The command also carries the ways to log
+    /// in at this node (`Logins`).
     fn change(
         &mut self,
         context: &mut SessionContext,
@@ -129,7 +132,8 @@ impl Session {
         Ok(())
     }
 
-    /// Submits a `SETACL`. If `is_delayed`, its reply waits for `CHANGE_DELAY`.
+    /// Submits a `SETACL`. If `is_delayed`, its reply waits for `CHANGE_DELAY`, by when the other nodes'
+    /// leases on the old user table have expired.
     pub(crate) fn change_table(
         &mut self,
         context: &mut SessionContext,

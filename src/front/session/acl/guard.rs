@@ -1,4 +1,8 @@
-//! The checks between parsing a command and taking it: the user's rules, and the quotas of the user and of the keys' classes.
+//! The checks between parsing a command and running it: the user's access rules, and the quotas of the user
+//! and of the keys' classes.
+//!
+//! The store enforces the rules for keys that only it knows, as in scripts. Such a command is sent with its
+//! user's encoded rules, which are called its *scope*.
 
 use crate::arguments::Args;
 use crate::session::local::sentinel::is_discovery;
@@ -14,8 +18,8 @@ use quorate_resp::waiting::hash;
 use quorate_resp::{Op, table};
 use std::time::Duration;
 
-/// After a refusal by a quota the connection is not served for a while, so that answering a flood takes little from others. Each refusal
-/// of a run adds a step.
+/// After a refusal by a quota the connection is not served for a while, so that answering a flood takes
+/// little from others. Each further refusal adds `PAUSE_STEP`.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_STEP: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -40,8 +44,9 @@ pub(crate) fn named<'c, 'a>(
     }
 }
 
-/// Checks the command as it was sent. `ONCE` writes a record whatever it names, so it needs a permission of its own. `IFVERSION` only
-/// restricts the command within, so it needs none unless a rule names it.
+/// Checks the permission for a wrapper command itself. `ONCE` writes a record whichever command it wraps, so
+/// it needs a permission of its own. `IFVERSION` only restricts the wrapped command, so it needs none unless
+/// a rule names it.
 pub(crate) fn check_outer(user: &User, outer: &Command) -> Result<(), Denial> {
     let needs_permission = match outer.kind {
         Kind::Data(Op::Once) => true,
@@ -60,7 +65,8 @@ fn needs_scope(account: &Account, command: &Command) -> bool {
         || account.user.quota.memory != 0 && (op.may_grow() || op == Op::Exec)
 }
 
-/// Counts a costly check like a long reply, so that a run ends after a few.
+/// Checks a command against the user's rules. The work counts like the bytes of a local reply, so that
+/// `Session::run` yields after a few costly checks.
 fn check_counted<'a>(
     context: &mut SessionContext,
     account: &Account,
@@ -74,7 +80,8 @@ fn check_counted<'a>(
 }
 
 impl Session {
-    /// Returns `None` if the command may go on. A command that waits comes here again, and is charged only once.
+    /// Applies the access rules and quotas to a command. Returns `None` if it may go on. A command that waits
+    /// comes here again, and is charged only once.
     #[inline(never)]
     pub(crate) fn guard(
         &mut self,
@@ -104,6 +111,8 @@ impl Session {
         }
     }
 
+    /// Makes sure that the user table is current, charges the quotas, checks the rules, and sets the scope.
+    /// `outer` is the command as sent, and `command` the one that it wraps, or the same.
     fn admit(
         &mut self,
         context: &mut SessionContext,
@@ -142,7 +151,8 @@ impl Session {
             self.log(context, Event::new(denial.reason.name(), log_context, &denial.object, name.as_bytes()));
             return Err(Refusal::Error(format!("NOPERM {}", denial.text(name, false)).into()));
         }
-        // Such a name would reach another database without `SELECT`.
+        // A key that looks like the stored form of another database's key would reach that database without
+        // `SELECT`.
         if account.is_restricted
             && self.settings.database == 0
             && matches!(command.kind, Kind::Data(op) if op.keys(args.from(first)).any(|key| database::split(key).1 != 0))
@@ -153,11 +163,15 @@ impl Session {
         Ok(())
     }
 
+    /// Whether a connection setup command, such as a subscription, should wait instead of failing while the
+    /// user table cannot be confirmed.
     fn may_subscribe_later(&self, context: &SessionContext, command: &Command) -> bool {
         let has_messages = context.front_ends.hub().is_connected() && !context.is_witness();
         is_setup(command) && self.transaction.is_none() && has_messages
     }
 
+    /// Counts the connection and the command against the quotas of the user and of each class that the keys
+    /// belong to.
     fn charge(
         &mut self,
         context: &SessionContext,

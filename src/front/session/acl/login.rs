@@ -22,6 +22,7 @@ const NEEDS_LOOPBACK: &str = "has no password, so it logs in only from loopback 
 /// With this code, clients try another node.
 const NO_USERS: &str = "LOADING this node is a witness and knows no users; use another node";
 
+/// How the connection has logged in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Credential {
     /// The user `default` needs no password.
@@ -34,27 +35,30 @@ enum Credential {
 #[derive(Debug, Default)]
 pub(crate) struct Login {
     pub is_authenticated: bool,
-    /// From `FrontEnds::count_unauthenticated`, until its first login.
+    /// Counts the connection as unauthenticated (`FrontEnds::count_unauthenticated`) until its first login
+    /// drops this token.
     pub unauthenticated: Option<Arc<()>>,
     /// Whether commands must pass `Session::guard`.
     pub is_guarded: bool,
     /// Whether it is this node's console (`FrontEnds::console_secret`).
     pub is_console: bool,
-    /// The first command of the input has been charged to the quotas.
+    /// Whether the current command has been charged to the quotas.
     pub is_charged: bool,
-    /// The user whose rules are sent to the store with that command.
+    /// The user whose rules are sent to the store with the current command.
     pub scope: Option<Arc<Account>>,
     /// Invariant: set exactly while `is_authenticated`.
     pub(crate) account: Option<Arc<Account>>,
     credential: Credential,
-    /// The `Access::epoch` of the table that was last applied to this login; 0 for none.
+    /// The version (`Access::epoch`) of the table that was last applied to this login; 0 for none.
     epoch: u64,
-    /// The time of the login. A change that was made earlier and arrives later still applies to it.
+    /// The time of the login. If a change of the user was made earlier but arrives later, the login is
+    /// checked again.
     pub(crate) at: Stamp,
     /// The login was checked against a table that was not confirmed, so it is checked again with each newer
     /// one.
     is_provisional: bool,
-    /// Like `is_provisional`, for a login without `AUTH` that has yet to wait for the newest table.
+    /// The connection was logged in without `AUTH`, and must wait for the newest table before its first
+    /// command.
     is_pending: bool,
     /// The name in the client's certificate.
     pub(crate) certificate: Option<Box<[u8]>>,
@@ -64,12 +68,13 @@ pub(crate) struct Login {
     pub(crate) leases: Vec<Lease>,
     /// `Flow::sent` when replies were last charged.
     pub(crate) sent: u64,
-    /// No command is processed before this many are answered, nor before `paused_until`.
+    /// No command is processed before this many of the connection's commands are answered, nor before
+    /// `paused_until`.
     pub(crate) resume_at: u64,
     pub(crate) paused_until: Option<Instant>,
     /// Since when the first command of the input is held back (`setup`).
     pub(crate) held_since: Option<Instant>,
-    /// The command at `resume_at` is a read of `sync`.
+    /// Whether `resume_at` waits for the read of group 1 that `sync` has submitted.
     pub(crate) is_probing: bool,
     /// The outcome of that read, and when it came.
     pub(crate) synced: Option<(Result<(), Failure>, Instant)>,
@@ -93,7 +98,8 @@ impl Session {
         self.login.account.as_ref().map_or(DEFAULT, |account| &account.user.name)
     }
 
-    /// See [`Account::identity`].
+    /// The key under which the store keeps the queued writes and `ONCE` records of the user
+    /// ([`Account::identity`]).
     pub(crate) fn user_identity(&self) -> &[u8] {
         self.login.account.as_ref().map_or(DEFAULT.as_bytes(), |account| &account.identity)
     }
@@ -103,7 +109,8 @@ impl Session {
         self.login.paused_until
     }
 
-    /// Call it before each run. Returns why the run must not begin.
+    /// Brings the login up to date with the user table. Call it at the start of `Session::run`. Returns why
+    /// no command may be processed yet.
     #[inline]
     pub(crate) fn prepare_login(
         &mut self,
@@ -161,6 +168,8 @@ impl Session {
             || self.login.scope.is_some();
     }
 
+    /// Applies the new table to a connection that is logged in as `old`. It is logged out if the user was
+    /// deleted, or if its login was checked against an outdated table and is not valid in the new one.
     fn follow_account(&mut self, context: &mut SessionContext, old: &Account) {
         let (table, login) = (context.access.table.clone(), &self.login);
         let Some(new) = table.users.get(&old.user.name).filter(|new| new.created == old.created) else {
@@ -183,6 +192,8 @@ impl Session {
         self.set_account(context, Some(new.clone()));
     }
 
+    /// Logs in without `AUTH`: as the user of the certificate, or else as `default` if that user needs no
+    /// password.
     fn log_in_implicitly(&mut self, context: &mut SessionContext) {
         if self.input.is_closing || self.login.account.is_some() && self.login.credential != Credential::None
         {
@@ -208,6 +219,8 @@ impl Session {
         self.set_account(context, Some(account));
     }
 
+    /// Sets the connection's user, and updates its quotas and its entry in `CLIENT LIST`. Closes a subscriber
+    /// that may no longer use one of its channels.
     fn set_account(&mut self, context: &mut SessionContext, account: Option<Arc<Account>>) {
         self.charge_replies(context.now);
         let limited = account
@@ -244,7 +257,7 @@ impl Session {
         self.follow_users(context);
     }
 
-    /// Whether `AUTH` with a password alone is pointless.
+    /// Whether this connection can be `default` without a password, so that `AUTH <password>` is an error.
     pub(crate) fn is_default_open(&self, context: &SessionContext) -> bool {
         context.access.table.users[DEFAULT].user.is_open(context.secret)
             && !context.may_lack_users()
@@ -316,7 +329,8 @@ impl Session {
             _ if context.loading && name != DEFAULT.as_bytes() => {}
             Some(true) => return Ok(()),
             Some(false) if !context.may_lack_users() => return Ok(()),
-            // A missing reply reveals as much as an error, so it must slow down guessing too.
+            // A login that gets no reply tells an attacker as much as an error does, so it counts as a failed
+            // attempt too.
             _ => lock(&context.front_ends.users().0.throttle).fail(key, context.now),
         }
         Err(self.hold_or_close(context))

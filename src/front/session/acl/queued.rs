@@ -13,6 +13,7 @@ use quorate_resp::deferred::command_of;
 use quorate_resp::{Op, batch, table};
 use std::sync::atomic::Ordering;
 
+/// A hash of the user's passwords and of whether it needs one. It is never 0.
 fn credentials(user: &User) -> u64 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&[user.is_open(None).into(), user.takes_configured_password().into()]);
@@ -30,7 +31,8 @@ impl Users {
         self.0.confirm();
     }
 
-    /// The command of a queued write, followed by its user's `SCOPE` if it needs one. `None` if the newest rules forbid it.
+    /// The encoded command of a queued write. If its user has a memory quota, a `SCOPE` command with the
+    /// user's rules follows. `None` if the newest table forbids the write.
     pub fn admit_queued(&self, write: &Write) -> Option<Vec<u8>> {
         let (users, command) = (self.0.table.latest(), command_of(&write.command)?);
         let account = users.identified(&write.user).filter(|account| account.user.is_enabled)?;
@@ -47,7 +49,8 @@ impl Users {
 }
 
 impl Session {
-    /// See [`Write::credentials`].
+    /// The value for [`Write::credentials`]: the hash of the user's passwords while the table is unconfirmed,
+    /// and otherwise 0.
     pub(crate) fn unconfirmed_credentials(&self, context: &SessionContext) -> u64 {
         let account = self.login.account.as_ref().filter(|_| !context.access.is_confirmed);
         account.map_or(0, |account| credentials(&account.user))

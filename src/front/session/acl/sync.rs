@@ -1,10 +1,11 @@
-//! Decides when a shard's table of users is recent enough, and otherwise reads group 1.
+//! Decides when a front end's table of users is recent enough, and otherwise reads group 1.
 //!
 //! A replica publishes each table before it replies. So once a linearizable read of group 1 is answered, the
 //! node has every change that was acknowledged before the read began. A node that has just started may lack
 //! any of them. Until one such read has *confirmed* its table, it serves only commands that reveal and change
 //! nothing. If group 1 has no quorum, commands that need none are checked against the table in the node's own
-//! replica, provided that it has every change in the node's log.
+//! replica, provided that it has every change in the node's log. A native client (`UserSource::Remote`) has
+//! no replica, and gets the table in the reply to the read.
 //!
 //! The read is sent as a *probe*: an internal command of the connection that waits for it, whose reply the
 //! client does not see.
@@ -44,7 +45,7 @@ const UNAPPROVED: &str = "TRYAGAIN group 1 does not have the users that the oper
 /// Whether a command can reveal or change anything that a rule should protect.
 fn needs_users(command: &Command, args: Args) -> bool {
     match command.kind {
-        // Its commands were checked when they were queued.
+        // The commands of an `EXEC` were checked when they were queued.
         Kind::Data(op) => op != Op::Exec,
         Kind::Local(Local::Subscribe | Local::Psubscribe | Local::Ssubscribe) => {
             !is_discovery(command, args.from(1))
@@ -79,7 +80,10 @@ impl SessionContext {
 }
 
 impl Session {
-    /// Fails unless the table is recent enough to check this command, whose arguments begin at `first`.
+    /// Fails unless the table is recent enough to check this command, whose arguments begin at `first`. If it
+    /// is not, this starts a probe and lets the command wait. An older table suffices for a write that goes
+    /// to the node's queue, for a native client within `FETCHED_AGE_MAX`, and without a quorum as the module
+    /// describes.
     #[inline]
     pub(crate) fn confirm(
         &mut self,
@@ -204,7 +208,8 @@ impl Session {
     fn start_probe(&mut self, context: &mut SessionContext, counts: &CommandCounts) -> Refusal {
         let (is_remote, version) =
             (context.access.source == UserSource::Remote, context.access.table.version.to_le_bytes());
-        // Logins work before the level has risen, when the store may not know `Op::Users` yet.
+        // Logins must work while the feature level is still too low for `Op::Users`. Any other read serves as
+        // well then.
         let op = if !is_remote && context.groups[FIRST].is_below_level { Op::Dbsize } else { Op::Users };
         let args = is_remote.then_some(&version[..]).into_iter();
         self.login.scope = None;
@@ -244,7 +249,8 @@ impl Session {
         Ok(())
     }
 
-    /// Takes the outcome of the probe, if there was one. A success counts only for the run that follows it.
+    /// Processes the outcome of the probe, if there was one. A success counts only for the next call of
+    /// `Session::run`.
     pub(crate) fn finish_probe(&mut self, context: &mut SessionContext) {
         self.login
             .synced

@@ -1,4 +1,4 @@
-//! Logins and the guard on one connection, with the test in the place of the store.
+//! Tests logins, permissions and quotas on one connection. The test plays the part of the store.
 
 use crate::options::{Options, Passwordless};
 use crate::replies::plan::Dropped;

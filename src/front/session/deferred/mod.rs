@@ -26,17 +26,21 @@ const NO_QUEUE: &str =
 const NOT_A_NODE: &str = "ERR only a node can queue writes, not `quorate client`; connect to a node";
 const NEEDS_MODE: &str = "ERR IFVERSION can answer with a receipt; send CLIENT WRITEMODE DEFERRED first";
 
-/// How a connection has asked to be served during a network split.
+/// How a connection has asked to be served during a network split: with queued writes, stale reads, or both.
 #[derive(Debug, Default)]
 pub(crate) struct Fallback {
     /// Whether the connection defers writes or allows stale reads. Other connections pay only for checking
     /// this flag.
     pub is_on: bool,
+    /// Whether the write mode is `DEFERRED`.
     defers: bool,
-    /// The connection's `planned` before a command that must go through the queue, whatever happens meanwhile.
+    /// Set once it is decided that the current command goes to the queue, even if its group recovers
+    /// meanwhile. The value identifies the command by the connection's command count (`Output::planned`).
     committed_at: Option<u64>,
+    /// For `CLIENT STALENESS`.
     pub last_read: LastRead,
-    /// Set while the first command of the input waits for the queue, with the connection's `planned` before it.
+    /// Set while the current command waits for the queue: the connection's command count before it, and the
+    /// cell for the response.
     pub waiting: Option<(u64, Response)>,
 }
 
@@ -129,8 +133,8 @@ impl Session {
         Some(Taken::Yes)
     }
 
-    /// Whether this command, whose arguments begin at `first`, goes to the queue. If so, it can no longer be
-    /// submitted as usual.
+    /// Decides whether this command, whose arguments begin at `first`, goes to the queue. A positive decision
+    /// is final for the command.
     #[cold]
     pub(crate) fn commits_to_queue(
         &mut self,
@@ -259,12 +263,13 @@ impl Session {
         let (response, hub) = (Response::default(), context.front_ends.hub().clone());
         self.fallback.waiting = Some((self.output.planned, response.clone()));
         queue(request(Responder { response, version: self.settings.version, hub, shard: context.shard }));
-        // A connection that has stopped with `Stop::Full` runs in every turn, and the responder triggers a
-        // turn.
+        // A connection that has stopped with `Stop::Full` is retried in every pass of the event loop, and the
+        // responder wakes the loop.
         Taken::Not(Stop::Full)
     }
 
-    /// Continues the command that waits for the queue. `None` if it has been answered otherwise, with the rest of a rejected pipeline.
+    /// Continues the command that waits for the queue. `None` if that command has meanwhile got an error,
+    /// together with the rest of a rejected pipeline.
     #[cold]
     pub(crate) fn resume_queued(&mut self, context: &mut SessionContext) -> Option<Taken> {
         let (planned, response) =

@@ -13,7 +13,7 @@ use std::fmt::Write;
 /// connection.
 const NAME_BYTES_MAX: usize = 256;
 
-/// This connection's entry in the directory.
+/// This connection's entry in the front end's list of connections.
 pub(crate) fn identity<'d>(session: &Session, context: &'d mut SessionContext) -> Option<&'d mut Identity> {
     context.directory.get_mut(session.conn_id as usize)?.as_mut()
 }
@@ -27,7 +27,8 @@ pub(crate) fn set_name(session: &Session, context: &mut SessionContext, name: &[
     Ok(())
 }
 
-/// Sets whether the connection's commands may overtake its earlier ones for other groups. With `None`, its user decides.
+/// Sets whether the connection's commands may overtake its earlier ones for other groups. With `None`, the
+/// setting of its user applies, or else that of `default`.
 pub(crate) fn set_relaxed(session: &mut Session, context: &mut SessionContext, chosen: Option<bool>) {
     let mut accounts = session.login.account.iter().chain(context.access.table.users.get(DEFAULT));
     let is_relaxed = chosen.or_else(|| accounts.find_map(|account| account.user.is_relaxed)) == Some(true);
@@ -124,7 +125,8 @@ fn set_info(session: &Session, context: &mut SessionContext, args: Args) -> Resu
     Ok(())
 }
 
-/// ON is answered; OFF and SKIP are not, and SKIP changes nothing while replies are off.
+/// `CLIENT REPLY`. `ON` is answered, but `OFF` and `SKIP` are not. `SKIP` changes nothing while replies are
+/// off.
 fn reply(session: &mut Session, context: &mut SessionContext, args: Args) {
     if args.is(2, "ON") {
         session.output.replies = Replies::On;

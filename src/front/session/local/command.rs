@@ -181,7 +181,8 @@ fn words(text: &str, out: &mut Writer) {
     text.split(' ').for_each(|word| out.simple(word));
 }
 
-/// Writes the ten elements that describe a command. Its tips are left empty.
+/// Writes the ten elements that describe a command in `COMMAND INFO`. The element with Redis's command tips
+/// is left empty.
 fn row(entry: Entry, out: &mut Writer) {
     out.array(10);
     out.bulk(entry.name().as_bytes());
@@ -211,7 +212,8 @@ fn row(entry: Entry, out: &mut Writer) {
     entry.children().for_each(|child| row(child, out));
 }
 
-/// How to find the key at `index`. The last specification also covers the remaining keys.
+/// Writes Redis's key specification for the key at `index`. The last specification also covers the remaining
+/// keys.
 fn key_spec(layout: KeyLayout, index: i64, is_last: bool, out: &mut Writer) {
     let header = |out: &mut Writer, name: &str, kind: &str, pairs: usize| {
         out.bulk(name.as_bytes());
@@ -247,7 +249,7 @@ fn key_spec(layout: KeyLayout, index: i64, is_last: bool, out: &mut Writer) {
     numbers(out, &find);
 }
 
-/// A name that is not known is left out.
+/// `COMMAND DOCS`. An unknown name is left out.
 fn docs(args: Args, out: &mut Writer) {
     let chosen: Vec<Entry> = match args.len() {
         2 => Entry::commands().collect(),

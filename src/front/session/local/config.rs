@@ -41,6 +41,8 @@ pub(crate) fn take(
     Taken::Yes
 }
 
+/// Whether a `CONFIG GET` may return a replicated setting, and so must first wait for the newest state of
+/// group 1.
 fn names_replicated(args: Args) -> bool {
     PATTERN_BYTES_MAX < args.from(2).map(|text| 1 + text.len()).sum()
         || args.from(2).map(<[u8]>::to_ascii_lowercase).any(|text| {
@@ -59,7 +61,8 @@ fn set(
         Setting::parse_all(&Vec::from_iter(args.from(2))).map_err(|why| Refusal::Error(why.into()))?;
     let has_table = context.access.source != UserSource::None;
     if has_table && level::ATOMICITY <= context.groups[FIRST].view.level.get() {
-        // Other groups do not order their events after this entry, so all nodes get time to apply it before the client goes on.
+        // Keyspace notifications of other groups are not ordered after this entry. So the reply is delayed,
+        // to give all nodes time to apply the setting before the client goes on.
         let is_delayed =
             !context.groups.is_single() && settings.iter().any(|setting| setting.name() == NOTIFICATIONS);
         return session.change_table(context, &settings_change(&settings), is_delayed, counts);
@@ -67,7 +70,8 @@ fn set(
     if has_table && !context.knows_level() {
         return Err(Refusal::Error(failure_text(Failure::NoLeader)[1..].trim_end().into()));
     }
-    // Older releases have no replicated settings, and their clients still need to start during an upgrade.
+    // Below this feature level, settings are not replicated. Apply them to this node alone, so that clients
+    // which set them can start during an upgrade.
     settings
         .iter()
         .for_each(|setting| setting.apply(context.front_ends.hub(), context.front_ends.latencies()));

@@ -1,4 +1,5 @@
-//! `CLIENT LIST` and `CLIENT KILL`, over all shards of the node.
+//! `CLIENT LIST` and `CLIENT KILL`, over all shards of the node. A command first asks the other shards to
+//! publish their connections in the shared *census*, and waits until they have.
 
 use super::{client, integer};
 use crate::arguments::Args;
@@ -21,6 +22,7 @@ pub(crate) fn describe(context: &SessionContext) -> Arc<[Connection]> {
     open.filter(|(_, identity)| !identity.is_killed).map(describe).collect()
 }
 
+/// Asks all shards to update the census and to close their killed connections. Returns the request's number.
 fn request(context: &SessionContext) -> u64 {
     let request = context.front_ends.census().requested.add(1) + 1;
     context.front_ends.wake();
@@ -33,7 +35,7 @@ pub(crate) fn is_ready(session: &mut Session, context: &SessionContext, args: Ar
         return true;
     }
     session.current.census.get_or_insert_with(|| request(context));
-    // A shard that has drained answers no more.
+    // Do not wait during a shutdown, because other shards may have stopped answering.
     session
         .current
         .census
@@ -62,9 +64,11 @@ struct Filter<'a> {
     /// The `TYPE` filter: whether the connections must be subscribers. `Some(None)` is a replica or master,
     /// which no connection is.
     kind: Option<Option<bool>>,
-    /// The values of `FIELDS`.
+    /// The required value for each name in `FIELDS`.
     fields: [Option<&'a [u8]>; 3],
+    /// In seconds.
     age_min: i64,
+    /// Whether the asking connection can match (`SKIPME NO`).
     includes_own: bool,
 }
 

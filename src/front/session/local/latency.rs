@@ -1,7 +1,8 @@
 //! `LATENCY HISTOGRAM` and `SLOWLOG`.
 //!
-//! A command's latency is that of its batch: from the batch's first command until its answer, consensus included. So the front end
-//! takes no time per command, and learns the commands from the body of an answered batch.
+//! A command's latency is that of its batch: from the batch's first command until its answer, consensus
+//! included. So the front end need not read the clock for each command. It finds the commands in the body of
+//! the answered batch.
 
 use super::other_subcommand;
 use crate::arguments::Args;
@@ -13,6 +14,7 @@ use quorate_resp::reply::Writer;
 use quorate_resp::{Op, table};
 use std::sync::atomic::Ordering::Relaxed;
 
+/// How many entries `SLOWLOG GET` returns by default.
 const SHOWN: usize = 10;
 
 pub(crate) fn latency(session: &mut Session, context: &mut SessionContext, args: Args) {

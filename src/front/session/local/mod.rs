@@ -173,6 +173,7 @@ struct Greeting<'a> {
     name: Option<&'a [u8]>,
 }
 
+/// Parses the options of `HELLO`. The error is the position of an invalid one.
 fn greeting<'a>(args: Args<'a>) -> Result<Greeting<'a>, usize> {
     let mut greeting = Greeting::default();
     let mut at = 2;

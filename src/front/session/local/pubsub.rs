@@ -36,7 +36,8 @@ pub(crate) fn change_of(what: Local) -> Option<(Topic, bool)> {
     })
 }
 
-/// The number of receivers of a `PUBLISH` or `SPUBLISH`, unless it is 0 or the command is another.
+/// The number of subscribers that a `PUBLISH` or `SPUBLISH` reaches. `None` if there are none, or for any
+/// other command.
 fn receivers(context: &mut SessionContext, op: Op, channel: &[u8]) -> Option<usize> {
     let topic = match op {
         Op::Publish => Topic::Channel,
@@ -66,7 +67,8 @@ pub(crate) fn count_receivers_of_steps(context: &mut SessionContext, steps: &[u8
     }
 }
 
-/// Moves the last planned command into a reply plan of its own, and puts `receivers` before that plan.
+/// Tells the `Reply` agent to insert `receivers` into the reply of the last submitted command. That command
+/// is split off into a range of its own, and `receivers` is placed before it.
 fn plan_receivers(context: &mut SessionContext, receivers: Receivers) {
     let Some(Plan::Write(range)) = context.plans.last_mut() else { return };
     let writes = range.writes.min(1);

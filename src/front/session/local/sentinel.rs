@@ -1,4 +1,5 @@
-//! `SENTINEL`: the discovery commands of Redis Sentinel. `shared::discovery` chooses the masters.
+//! `SENTINEL`: the discovery commands of Redis Sentinel. Every node answers as a sentinel, and each class is
+//! a service with a *master*: the node that clients should use. `shared::discovery` chooses the masters.
 
 use super::{client, other_subcommand};
 use crate::arguments::Args;
@@ -39,7 +40,8 @@ struct Sentinel<'a> {
     local: Member,
 }
 
-/// Fails while the answer should wait for a link, for an election, or until the named node calls itself a master.
+/// Fails while the answer should wait for a link, for an election, or until the chosen node reports itself as
+/// a master.
 pub(crate) fn await_master(
     session: &mut Session,
     context: &mut SessionContext,
@@ -99,20 +101,23 @@ impl<'a> Sentinel<'a> {
         self.context.front_ends.discovery().master(&self.nodes, class, self.context.now)
     }
 
-    /// A native client knows only the address that it listens on, which may be a wildcard.
+    /// The address to report for a member. A native client knows only the address that it listens on. If that
+    /// is a wildcard, it reports the one that the client has connected to.
     fn address<'m>(&'m self, member: &'m Member) -> &'m Member {
         let is_wildcard = matches!(&member.host[..], "0.0.0.0" | "::");
         if is_wildcard && member.node == self.nodes.me { &self.local } else { member }
     }
 
-    /// Picks a node that this node cannot reach. Lettuce asks only the first node that accepts its
-    /// connection, whatever that answers, so a node that is cut off or loading would otherwise keep it from
-    /// the others.
+    /// Picks an unreachable node to name as the master if none is known. The Java client Lettuce asks only
+    /// the first node that accepts its connection, whatever the answer. A node that is cut off or loading
+    /// would otherwise keep it from trying the others.
     fn guess(&self, random: usize) -> Option<&'a Member> {
         let apart = Vec::from_iter(self.nodes.members.iter().filter(|it| !self.nodes.is_reachable(it.node)));
         random.checked_rem(apart.len()).map(|index| apart[index])
     }
 
+    /// Answers the subcommand `what` for the service `name`. `guess` is a random number for
+    /// `Sentinel::guess`, if the client needs that.
     fn write(&self, what: &str, name: &[u8], guess: Option<usize>, out: &mut Writer) -> Result<(), String> {
         let services = services(self.nodes.routes);
         let name = &*String::from_utf8_lossy(name);

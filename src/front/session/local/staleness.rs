@@ -1,8 +1,9 @@
 //! `CLIENT STALENESS`: an upper bound of how stale a connection's last read was.
 //!
-//! A replica is at most as stale as the newest read index that it has committed (`Availability::confirmed`).
-//! That only improves between a read's submission and its answer. A read in the mode `DEGRADE` was
-//! linearizable if no read of its group has fallen back to a stale answer since.
+//! A replica's data is no older than the time at which it requested the newest read index that it has reached
+//! (`Availability::confirmed`). That time only advances between a read's submission and its answer, so its
+//! value at submission gives a bound. A read in the mode `DEGRADE` was linearizable if no read of its group
+//! has fallen back to a stale answer since.
 
 use crate::session::groups::{FIRST, Group};
 use crate::session::{Session, SessionContext};
@@ -23,7 +24,8 @@ struct Part {
     group: GroupId,
     /// `None` if no bound is known.
     staleness_ms: Option<u64>,
-    /// For a read in the mode `DEGRADE`: the value of `Availability::degraded` before it.
+    /// For a read in the mode `DEGRADE`: the group's count of reads that fell back to a stale answer
+    /// (`Availability::degraded`), at submission.
     degraded: Option<u64>,
 }
 
@@ -33,7 +35,7 @@ impl LastRead {
         self.parts.clear();
     }
 
-    /// Records that a command, or a part of one, goes to `group`.
+    /// Updates `is_eventual` for a command, or one part of a command, that goes to `group`.
     #[inline]
     pub fn note_class(&mut self, group: &Group, is_read: bool, is_part: bool) {
         if is_read {

@@ -20,8 +20,10 @@ const POLL: Duration = Duration::from_millis(10);
 pub(crate) struct Written {
     /// The group of the last write, unless a `WAIT` has followed.
     last: Option<crate::batching::destination::Destination>,
+    /// Whether it has written to group 1.
     has_first: bool,
-    /// The fewest copies that an acknowledgement of a group other than group 1 has proved.
+    /// The fewest other nodes that are known to have an acknowledged write, over the consensus groups other
+    /// than group 1.
     fewest: Option<usize>,
     /// The last write in each eventually consistent group.
     open: SortedMap<GroupId, LastWrite>,
@@ -29,7 +31,8 @@ pub(crate) struct Written {
     pub since: Option<Instant>,
 }
 
-/// What is known of a connection's last write in an eventual group.
+/// What is known of a connection's last write in an eventually consistent group. A local write advances from
+/// `Submitted` over `Logged` to `Numbered`.
 #[derive(Clone, Copy, Debug)]
 enum LastWrite {
     /// Another node has accepted the write, so this node cannot track it.
@@ -37,7 +40,7 @@ enum LastWrite {
     Submitted,
     /// It is at or before this slot of the local log.
     Logged(Slot),
-    /// The write's counter is at most this.
+    /// It is applied, and its number among this replica's writes is at most this. Peers report such numbers.
     Numbered(u64),
 }
 
@@ -82,7 +85,8 @@ impl Written {
         self.last = Some(*id);
     }
 
-    /// The number of other nodes that have all writes, and the most that waiting could bring.
+    /// The number of other nodes that have all of the connection's writes, and the highest number that
+    /// waiting could reach.
     fn copies(&mut self, context: &SessionContext) -> (usize, usize) {
         self.last = None;
         self.open.retain(|id, _| context.groups.routes().is_none_or(|routes| routes.groups.contains_key(id)));

@@ -1,11 +1,12 @@
 //! `MULTI`, `EXEC`, `DISCARD` and `WATCH` of one connection.
 //!
-//! Commands after `MULTI` are queued here and enter the log as one `EXEC` command (`resp::transaction`), staged if it is large.
-//! Nothing of a transaction leaves this
-//! node before `EXEC`, so one that is refused or discarded has no effect. The store keeps the watched keys; a connection only keeps the token
-//! of its last `WATCH`.
+//! Commands after `MULTI`, the transaction's *steps*, are queued here and enter the log as one `EXEC` command
+//! (`resp::transaction`), in chunks if it is large. Nothing of a transaction leaves this node before `EXEC`,
+//! so one that is refused or discarded has no effect. The store keeps the watched keys. A connection keeps
+//! only the *token* of its last `WATCH`, a number that identifies it.
 //!
-//! A transaction runs in the group of its watched keys and queued commands, in group 1 if it has no keys, or through the coordinator (`partitions`).
+//! A transaction runs in the group of its watched keys and queued commands, or in group 1 if it has no keys.
+//! If its keys are in several partitions, it runs through the coordinator (`partitions`).
 
 use super::acl::commands::is_change;
 use super::groups::Handle;
@@ -38,14 +39,16 @@ pub(crate) enum Transaction {
 /// The queued commands.
 #[derive(Debug)]
 pub(crate) struct Queue {
+    /// The commands, encoded as in a batch.
     steps: Vec<u8>,
     count: usize,
     /// Whether a step is a `PUBLISH` or `SPUBLISH`.
     publishes: bool,
     /// The bytes at the end of `steps` that belong to a command which is partly copied.
     partial: usize,
-    /// The group of the queued keys, by the routes of `Groups::version` `version`.
+    /// The destination of the queued keys.
     group: Option<Destination>,
+    /// The version of the routes (`Groups::version`) from which `group` was computed.
     version: u64,
     /// The bytes queued by all connections. This queue's share is subtracted when it is dropped, also if its
     /// connection closes.
@@ -69,7 +72,7 @@ impl Transaction {
     }
 }
 
-/// The bytes of a command that are queued in one turn.
+/// A large command is copied into the queue in parts of this size, one per pass of the event loop.
 const COPIED_BYTES_MAX: usize = 4 << 20;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
@@ -234,7 +237,8 @@ impl Session {
         Taken::Yes
     }
 
-    /// The reply to a local command, to be sent as part of the reply to `EXEC`.
+    /// Runs a local command now, and returns its reply, which is queued as a literal and becomes part of the
+    /// reply to `EXEC`.
     fn rehearse(&mut self, context: &mut SessionContext, what: Local, args: Args) -> Result<Vec<u8>, String> {
         // These change the connection, its messages or the settings. Only the store knows whether the transaction runs, so they could not be part of it.
         let sets_client =
@@ -281,7 +285,8 @@ impl Session {
             context.counters.refused_overload += 1;
             return Err(TOO_MANY.to_string());
         }
-        // The reply to a local command could differ in the next turn.
+        // A literal reply is copied whole, because running the local command again could give a different
+        // one.
         let copied = if opcode == LITERAL { bytes } else { bytes.min(COPIED_BYTES_MAX) };
         let part = queue.partial..queue.partial + copied;
         write_frame_part(&mut queue.steps, (opcode, flags), args, part.clone());
@@ -291,6 +296,8 @@ impl Session {
         Ok(())
     }
 
+    /// Submits the queued commands as one `EXEC`. `name` is set for `ONCE ... EXEC`. It first waits for the
+    /// connection's `WATCH` commands to be answered.
     pub(crate) fn exec(
         &mut self,
         context: &mut SessionContext,
@@ -362,7 +369,8 @@ impl Session {
         self.end_transaction();
     }
 
-    /// A group sees all front ends of a node as one, so the connection's index includes the shard.
+    /// Identifies a watch to the store, by connection and token. A group sees all front ends of a node as
+    /// one, so the connection's index includes the shard.
     pub(super) fn ticket(&self, context: &SessionContext, token: u64) -> Ticket {
         Ticket { connection: u32::from(context.shard) << 24 | self.conn_id, token }
     }

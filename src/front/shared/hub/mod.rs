@@ -1,9 +1,12 @@
-//! [`Hub`]: carries events from the stores of a node to the front ends of all its shards.
+//! [`Hub`]: carries events from the stores of a node to the front ends of all its shards. An *event* is a published message or a change of a key. Its *class* (`Class`) is its kind, as in Redis's keyspace notifications. Each front end has an *inbox*.
 //!
-//! Every replica sees the same entries, so each node delivers messages to its own subscribers and wakes its own blocked clients. A node
-//! without a replica of a group gets that group's messages through group 1 (`relay`). Nodes tell each other how many subscribers they have (`peers`).
+//! Every replica sees the same entries, so each node delivers messages to its own subscribers and wakes its
+//! own blocked clients. Clients that are blocked in a pop wait in `queues`. A node without a replica of a
+//! group gets that group's messages through group 1 (`relay`). Nodes tell each other how many subscribers
+//! they have (`peers`).
 //!
-//! A store never waits for the hub. If an inbox overflows or a replica skips entries, subscribers are disconnected, so that they know.
+//! A store never waits for the hub. If an inbox overflows or a replica skips entries, subscribers are
+//! disconnected, so that they know that they have missed messages.
 
 mod notifications;
 mod peers;
@@ -32,8 +35,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 const INBOX_BYTES_MAX: usize = 128 << 20;
 /// With more changed keys than this in an inbox, all blocked reads are woken instead.
 const CHANGED_KEYS_MAX: usize = 64 << 10;
-/// The size of the filter of awaited keys.
+/// The number of counters in the filters `Inbox::awaited` and `Shared::queued`, which are indexed by a key's
+/// hash.
 const CELLS: usize = 1024;
+/// The classes of events that stores always record.
 const MESSAGES: u64 = Class::Message as u64 | Class::ShardMessage as u64 | Class::Relayed as u64;
 /// The classes of events that can end a wait.
 const WAKING: u64 = Class::Generic as u64
@@ -136,10 +141,12 @@ struct Inbox {
 /// What the clients of all shards are interested in.
 #[derive(Default)]
 pub(crate) struct Interests {
+    /// This node's numbers of subscribers.
     pub subscribed: Counts,
     peers: peers::Peers,
-    /// The number of blocking commands in progress, and how many of them have found nothing.
+    /// The number of blocking commands in progress.
     pub blocking: usize,
+    /// How many of them have found nothing, and so are reported as blocked.
     pub blocked: usize,
     /// `None` until the configuration or `CONFIG SET` has set it.
     pub notifications: Option<Notifications>,
@@ -147,10 +154,11 @@ pub(crate) struct Interests {
 
 struct Shared {
     interests: Mutex<Interests>,
-    /// The classes that stores record, and `Interests::notifications`. They are set under the lock of `interests`.
+    /// The mask of the event classes that stores must record, and the bits of `Interests::notifications`.
+    /// Both are set under the lock of `interests`.
     wanted: SharedCounter,
     notifications: SharedCounter,
-    /// Never locked after `interests` or an inbox.
+    /// To avoid deadlock, never lock it while holding the lock of `interests` or of an inbox.
     queues: Mutex<Queues>,
     /// These let commands and events skip the lock of `queues`: whether there are queues, and their number by
     /// some bits of a key's hash.
@@ -172,7 +180,7 @@ impl std::fmt::Debug for Hub {
     }
 }
 
-/// The locked queues. Dropping it wakes the connections that they have called.
+/// The locked queues. Dropping the guard updates the filters, and wakes the connections whose turn has come.
 pub(crate) struct QueuesGuard<'a>(&'a Hub, MutexGuard<'a, Queues>);
 
 impl Deref for QueuesGuard<'_> {
@@ -238,13 +246,14 @@ impl Hub {
 
     // ---- stores -------------------------------------------------------------------------------------------------
 
-    /// The mask for [`Events::listen`].
+    /// The mask of the event classes that stores must record, for [`Events::listen`].
     pub fn wanted(&self) -> SharedCounter {
         self.0.wanted.clone()
     }
 
-    /// Passes on the events of one entry. Call it before the entry's replies leave, so that later commands give way to the blocked clients
-    /// that it has woken. `is_remote` tells whether a group exists without a replica on this node.
+    /// Passes on the events of one entry. Call it before the entry's replies are sent, so that later commands
+    /// wait for the blocked clients that it has woken. `is_remote` tells whether a group exists without a
+    /// replica on this node.
     pub fn forward(&self, events: &Events, source: Source, is_remote: impl Fn(GroupId) -> bool) {
         let has_subscribers = |inbox: &Inbox| inbox.has_subscribers.load(Ordering::Acquire);
         let wants_messages = source.needs_relay || self.0.inboxes.iter().any(has_subscribers);
@@ -310,6 +319,7 @@ impl Hub {
         }
     }
 
+    /// Wakes the blocked pops and reads that a change of a key may satisfy.
     fn wake(&self, event: Event<'_>) {
         let hash = hash(event.subject);
         let (kinds, wakes_reads) = match (event.class, event.body) {

@@ -4,6 +4,7 @@ use super::{Message, Topic};
 use bytes::Bytes;
 use quorate_resp::events::{Class, Event};
 
+/// The flags `K` and `E`, in bits above those of the event classes.
 const KEYSPACE: u64 = 1 << 32;
 const KEYEVENT: u64 = 1 << 33;
 pub(crate) const KEYSPACE_PREFIX: &[u8] = b"__keyspace@";
@@ -78,6 +79,7 @@ impl Notifications {
         if self.0 & (KEYSPACE | KEYEVENT) == 0 { 0 } else { self.0 & all_classes() }
     }
 
+    /// Appends the keyspace and keyevent messages that the flags ask for.
     pub(super) fn announce(
         self,
         Event { class, subject: key, body: name }: Event<'_>,

@@ -29,6 +29,7 @@ const CHUNK_BYTES_MAX: usize = (16 << 10) - MESSAGE_HEADER_BYTES;
 const RESEND_AFTER: Duration = Duration::from_millis(500);
 /// Subscriptions stop waiting for a peer that takes longer than this to acknowledge a change.
 const LATE_AFTER: Duration = Duration::from_secs(1);
+/// A peer's subscribers are not counted once it has sent nothing for this long.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// The memory for one peer's names. Further names are not counted.
 const NAMES_BYTES_MAX: usize = 128 << 20;
@@ -46,6 +47,7 @@ pub(crate) struct Peers {
     streams: u64,
 }
 
+/// The stream to one peer.
 #[derive(Default)]
 struct Sender {
     /// `None` if a new stream is to start.
@@ -55,6 +57,7 @@ struct Sender {
     changed_bytes: usize,
     /// The headers and names of the records that bring the peer to `unsent_version`.
     unsent: VecDeque<Bytes>,
+    /// The value of `Peers::version` that the peer has once it acknowledges all of `unsent`.
     unsent_version: u64,
     acknowledged_version: u64,
     acknowledged_bytes: u64,
@@ -64,6 +67,7 @@ struct Sender {
     behind_since: Option<Instant>,
 }
 
+/// The stream from one peer.
 #[derive(Default)]
 struct Receiver {
     stream: u64,
@@ -132,7 +136,8 @@ impl Peers {
         for (peer, (sender, receiver)) in &mut self.peers {
             receiver.heard_at.take_if(|at| SILENT_AFTER <= now.since(*at));
             let is_due = RESEND_AFTER <= now.since(sender.sent_at);
-            // Waiting for the timer keeps a faulty peer from having all names sent again and again.
+            // A stream that was abandoned restarts only when the timer expires. Otherwise a faulty peer could
+            // make this node send all names again and again.
             if sender.stream.is_none() && (is_due || sender.in_flight.is_none()) {
                 self.streams += 1;
                 sender.start_stream(now, self.streams, local, self.version);

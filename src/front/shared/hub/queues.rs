@@ -1,8 +1,11 @@
 //! [`Queues`]: the clients of all nodes that wait in a blocking pop, in the order of the log. It decides whose turn it is.
 //!
-//! Clients that compete for the same elements of a key share a *queue*. A change of the key *calls* the
-//! client that has waited longest, and the queue is *active* until the key is empty again. Meanwhile later
-//! clients hold back their pops.
+//! Clients that compete for the same elements of a key share a *queue*. A client that begins to wait gets a
+//! *ticket*, an increasing number, and with it a *place* in the queue of each of its keys. The queues learn
+//! of waiting clients from *notices*, which stores emit as they apply the log.
+//!
+//! A change of the key *calls* (wakes) the client that has waited longest, and the queue is *active* until
+//! the key is empty again. Meanwhile the pops of later clients are held back.
 //!
 //! All of this only delays commands: a wrong queue can cost time or fairness, but loses no element. An active
 //! queue that makes no progress for `GRACE` is dropped, because its first client's node may be gone. This
@@ -17,6 +20,7 @@ use quorate_resp::waiting::{ANY_KIND, LIST, Notice, SORTED_SET, Status};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+/// How long an active queue may make no progress before it is dropped.
 pub(crate) const GRACE: Duration = Duration::from_millis(500);
 /// Beyond this many queue places of other nodes' clients, all of those are forgotten. Dead and faulty nodes
 /// never release theirs.
@@ -25,20 +29,23 @@ const REMOTE_PLACES_MAX: usize = 1 << 17;
 /// in a logarithmic number of rounds.
 const SERIAL_TURNS: usize = 3;
 
-/// The hash of a key, and a kind.
+/// The hash of a key, and what its clients wait for: a list, a sorted set, or the entries for one consumer
+/// group.
 pub(crate) type QueueId = (u64, u64);
 /// A shard, and a connection of that shard.
 pub(crate) type Address = (u8, u32);
 
+/// Whether a blocked client may try its pop now, which it may if it is `Called`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Turn {
     /// No element is known to be available.
     Idle,
     Called,
-    /// Others go first. Ask again by then.
+    /// Other clients go first. Check again by this time.
     Behind(Instant),
 }
 
+/// A waiting client of any node.
 struct Waiter {
     group: Destination,
     /// Rises with each client that begins to wait.
@@ -60,17 +67,20 @@ struct Queue {
     places: SortedMap<u64, (u64, bool)>,
     /// The places of this node's connections.
     local: SortedMap<u64, Address>,
-    /// The first `called` places have their turn. They are those with a ticket below `uncalled`.
+    /// How many clients have been called. They hold the first places.
     called: usize,
+    /// The clients with a ticket below this have been called.
     uncalled: u64,
     /// The clients served since the queue became active.
     streak: usize,
-    /// How often the first client was called in vain.
+    /// How often the first client was called but another took the element.
     losses: u32,
-    /// Set by the first client that asks after the last progress.
+    /// When an active queue is dropped. Progress clears it, and the next client that checks sets it again.
     deadline: Option<Instant>,
-    /// The commands that wait until no place has a ticket below theirs.
+    /// The commands that are held back, each with its ticket. One is woken when no client with a lower ticket
+    /// remains.
     held: SortedSet<(u64, Address)>,
+    /// Whether this node has no replica that reports the key's changes.
     is_polled: bool,
     /// `Queues::changes` after the last change of its key.
     changed_at: u64,
@@ -81,8 +91,8 @@ impl Queue {
         self.places.first_key_value().map_or(u64::MAX, |(ticket, _)| *ticket)
     }
 
-    /// Calls clients until `count` have their turn. They race, so a client that has lost before is called
-    /// alone.
+    /// Calls clients until `count` have been called. Called clients race for the elements, so a first client
+    /// that has lost such a race is called alone.
     fn call(&mut self, count: usize, woken: &mut Vec<Address>) {
         let more = if self.losses == 0 { count } else { 1 }.saturating_sub(self.called);
         for (ticket, _) in self.places.range(self.uncalled..).take(more) {
@@ -123,14 +133,16 @@ impl Queue {
 #[derive(Default)]
 pub(crate) struct Queues {
     queues: SortedMap<QueueId, Queue>,
-    /// This and `locals` are keyed by connection.
+    /// This and `locals` are keyed by the hash that identifies a connection in the cluster.
     waiters: SortedMap<u64, Waiter>,
     locals: SortedMap<u64, Local>,
     remote_places: usize,
     next_ticket: u64,
+    /// The number of changes of awaited keys so far.
     changes: u64,
-    /// For the hub: the connections that must ask again, and the keys that have gained (true) or lost a queue.
+    /// For the hub: the connections to wake.
     pub(super) woken: Vec<Address>,
+    /// For the hub: the keys that have gained (true) or lost a queue.
     pub(super) changed: Vec<(u64, bool)>,
 }
 
@@ -146,7 +158,8 @@ impl Queues {
         self.changes += 1;
         for (_, queue) in self.queues.range_mut((key, *kinds.start())..=(key, *kinds.end())) {
             queue.changed_at = self.changes;
-            // A client that takes several elements may leave none for the next, or for the one before.
+            // Call only one client if the last called one or the next takes several elements, because it may
+            // leave none for the other.
             let (last, next) = (
                 queue.places.range(..queue.uncalled).next_back(),
                 queue.places.range(queue.uncalled..).next(),
@@ -168,9 +181,11 @@ impl Queues {
         }
     }
 
+    /// Handles a notice that this node's replica of `group` has emitted.
     pub(super) fn observe(&mut self, group: GroupId, notice: &Notice) {
         match self.locals.get_mut(&notice.connection) {
-            // This node has sent the notice, perhaps about the connection's previous command.
+            // A notice without keys about a local connection was sent by this node itself, perhaps about the
+            // connection's previous command.
             Some(_) if notice.keys.is_empty() => return,
             Some(local) => local.status = Some(notice.status),
             None => {}
@@ -191,6 +206,8 @@ impl Queues {
         }
     }
 
+    /// Applies a notice: deactivates the queues of the keys that it found empty, and adds or removes its
+    /// client.
     pub fn apply(&mut self, group: impl Into<Destination>, notice: &Notice, is_polled: bool) {
         let group = group.into();
         for (key, _) in notice.keys.iter().filter(|(_, is_ready)| !is_ready) {
@@ -263,7 +280,7 @@ impl Queues {
 
     // ---- blocked connections ------------------------------------------------------------------------------------
 
-    /// Call it before a command's first attempt.
+    /// Registers a local connection. Call it before its blocking command is first submitted.
     pub fn begin(&mut self, connection: u64, address: Address) {
         self.remove(connection);
         self.locals.insert(connection, Local { address, status: None });
@@ -320,8 +337,8 @@ impl Queues {
         }
     }
 
-    /// The first of these `earlier` queues that holds a command back, and until when at most. The command is
-    /// woken if the queue is done sooner.
+    /// Holds a command back behind the first active queue among `ids`, which come from `earlier`. Returns
+    /// that queue and its deadline. The command is woken sooner if the earlier clients are done.
     pub fn hold(
         &mut self,
         ids: &[QueueId],
@@ -345,8 +362,8 @@ impl Queues {
         self.changes
     }
 
-    /// Records that a read has found nothing for the clients of this queue. `changes` is the number of
-    /// changes before that read.
+    /// Makes a queue inactive, because a read has found nothing for its clients, unless the key has changed
+    /// since. `changes` is the value of `Queues::changes` before that read.
     pub fn cancel_turn(&mut self, id: QueueId, changes: u64) {
         if let Some(queue) = self.queues.get_mut(&id).filter(|queue| queue.changed_at <= changes) {
             queue.rest(&mut self.woken);

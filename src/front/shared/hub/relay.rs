@@ -20,7 +20,8 @@ const QUEUED_BYTES_MAX: usize = 16 << 20;
 /// leader.
 const ATTEMPTS_MAX: u32 = 8;
 
-/// The bits of a message's first byte.
+/// The flags in a message's first byte: it is for a shard channel, or its payload was too long and is left
+/// out.
 const IS_SHARDED: u8 = 1;
 const IS_OMITTED: u8 = 2;
 

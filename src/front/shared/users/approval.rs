@@ -1,5 +1,7 @@
-//! In a zero-trust cluster, a front end accepts a table of users only if its digest is in the signed catalog.
-//! So it need not trust group 1.
+//! In a zero-trust cluster, a front end accepts a table of users only if its digest is in the catalog, which
+//! the operator has signed. So it need not trust group 1.
+//!
+//! A table is stored as a list of *fields*, which are pairs of a name and a value.
 
 use super::{Shared, Users};
 use quorate_catalog::Catalog;
@@ -9,30 +11,36 @@ use std::sync::atomic::Ordering;
 
 #[derive(Debug, Default)]
 pub(super) struct Approval {
-    /// See `Policy::users`.
+    /// The digests of the previous and of the newest table in the signed catalog. They differ only during a
+    /// change. `None` without zero trust, where any newer table is accepted.
     allowed: Option<[Digest; 2]>,
     /// The digest of the table in use, if `allowed` is set.
     current: Digest,
     /// Until `allowed` is set: the table's fields, which `edit` changes without hashing them all.
     fields: SortedMap<Vec<u8>, Vec<u8>>,
-    /// The last table that was not accepted. Its catalog may arrive later.
+    /// The last table that was not accepted, with its encoded fields and its digest. Its catalog may arrive
+    /// later.
     waiting: Option<(Vec<u8>, Digest, Table)>,
 }
 
 impl Approval {
+    /// Whether the table in use is allowed.
     pub fn holds(&self) -> bool {
         self.allowed.is_none_or(|allowed| allowed.contains(&self.current))
     }
 }
 
 impl Shared {
+    /// Receives a whole new table, and adopts it if it is acceptable.
     pub(super) fn offer(&self, fields: &[u8]) {
         let mut approval = lock(&self.approval);
         approval.waiting = Table::decode(fields).map(|table| (fields.to_vec(), digest(fields), table));
         self.review(&mut approval);
     }
 
-    /// See `Listener::edited`.
+    /// Applies a change of some fields to the table of this `version`. A `None` value deletes the field.
+    /// Returns false if the whole table is needed instead: under zero trust, or if the table in use has
+    /// another version.
     pub(super) fn edit(&self, version: u64, fields: &[(&[u8], Option<&[u8]>)]) -> bool {
         let (mut approval, table) = (lock(&self.approval), self.table.latest());
         if approval.allowed.is_some() || table.version != version {
@@ -52,6 +60,8 @@ impl Shared {
         true
     }
 
+    /// Adopts the waiting table if it is acceptable. Under zero trust its digest must be allowed, and it must
+    /// not replace the newest table. If the table in use is not allowed, it no longer counts as confirmed.
     fn review(&self, approval: &mut Approval) {
         let Approval { allowed, current, .. } = *approval;
         let is_newer = |(_, digest, table): &mut (Vec<u8>, Digest, Table)| match allowed {

@@ -13,7 +13,8 @@ use quorate_resp::{Op, batch};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// It must exceed the time of a linearizable read over a WAN plus the pause between two renewals.
+/// How long the reply to a change of users waits. It must exceed the time of a linearizable read over a WAN
+/// plus the pause between two renewals.
 pub(crate) const CHANGE_DELAY: Duration = Duration::from_millis(1500);
 
 /// Whether some keys are meant to be served without a round trip to the other nodes.
@@ -26,7 +27,7 @@ fn has_local_keys(routes: &Routes) -> bool {
 impl Users {
     /// How long the reply to a change of users must wait, if other nodes may hold leases.
     pub fn change_delay(&self, routes: &Routes, now: Instant) -> Option<Duration> {
-        // Leases briefly outlast the last eventually consistent class.
+        // Leases may still be valid for a moment after the last eventually consistent class was dropped.
         (has_local_keys(routes) || self.is_leased(now)).then_some(CHANGE_DELAY)
     }
 

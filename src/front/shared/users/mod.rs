@@ -39,20 +39,23 @@ pub enum UserSource {
 #[derive(Clone, Debug, Default)]
 pub struct Users(pub(crate) Arc<Shared>);
 
-/// A subject with its name, and the [`Account::created`] of a user.
+/// A user or a class, its name, and for a user its [`Account::created`].
 type MeterKey = (Subject, String, u64);
 
 #[derive(Debug)]
 pub(crate) struct Shared {
+    /// The newest accepted table.
     pub(crate) table: Latest<Table>,
     /// A linearizable read of group 1 has succeeded since the start, so `table` was up to date at some time since.
     pub(crate) is_confirmed: AtomicBool,
-    /// The end of the `lease`, as an `Instant`.
+    /// When this node's lease on the table ends (see `lease`), as an `Instant`.
     leased_until: AtomicU64,
-    /// Whether the log had entries of group 1 at the start, and the slot of the last one that changes users.
+    /// Whether the log had entries of group 1 at the start.
     has_log: AtomicBool,
+    /// The slot of the last of those entries that changes users.
     last_change: AtomicU64,
     approval: Mutex<approval::Approval>,
+    /// The senders whose writes were refused in zero-trust mode, each with the log's time of its last one.
     refusals: Mutex<SortedMap<NodeId, u64>>,
     pub(crate) log: Mutex<log::Log>,
     pub(crate) throttle: Mutex<throttle::Throttle>,
@@ -124,7 +127,8 @@ impl Listener for Shared {
         lock(&self.refusals).insert(sender, time_ms);
     }
     fn denied_in_script(&self, user: &str, reason: &'static str, object: &[u8], time_ms: u64) {
-        // Before the confirmation, the entry may be one that the node replays.
+        // Before the table is confirmed, the entry may be an old one that the node replays, so it is not
+        // logged.
         if self.is_confirmed.load(Ordering::Acquire) {
             lock(&self.log).add(
                 log::Event::new(reason, "lua", object, user.as_bytes()),
@@ -198,7 +202,9 @@ pub(crate) struct Access {
     /// Changes whenever `table` or `is_confirmed` does. It is never 0.
     pub epoch: u64,
     pub(crate) table: Arc<Table>,
+    /// The version of the shared table that was last adopted.
     seen: u64,
+    /// This shard's copy of `Shared::is_confirmed`.
     pub(crate) is_confirmed: bool,
     /// The classes that have a quota.
     pub(crate) groups: SortedMap<String, (Quota, Arc<Meter>)>,
@@ -236,7 +242,7 @@ impl Access {
     /// Adopts what the store and the other shards have published.
     #[inline]
     pub fn refresh(&mut self, users: &Users) {
-        // In this order: a table that is read after the confirmation is at least the confirmed one.
+        // The flag is read before the table, so that the table is at least as new as the confirmed one.
         if self.is_confirmed != users.0.is_confirmed.load(Ordering::Acquire)
             && self.source != UserSource::None
         {

@@ -74,15 +74,18 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     Response { status: 200, content_type: "application/json", body }
 }
 
-/// A native client has no position among the members.
+/// The member id of a node. A native client has no position among the members, and keeps its number.
 pub(super) fn id_of(membership: &Membership, node: NodeId) -> u32 {
     if (1..=NODES_MAX).contains(&usize::from(node.0)) { membership.id_at(node).get() } else { node.0.into() }
 }
 
+/// The groups that have per-group metrics.
 pub(super) fn shown(groups: &Groups) -> impl Iterator<Item = &Arc<Group>> {
     groups.all.range(..=groups.last_with_metrics()).map(|(_, group)| group)
 }
 
+/// Describes a group. `leads` lists the groups that each peer says it leads, for the groups of which this
+/// node is no member. `reached` are the nodes that this one reaches.
 fn view(
     group: &Group,
     membership: &Membership,

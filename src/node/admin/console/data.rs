@@ -23,7 +23,8 @@ use serde_json::{Value, json};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// No more commands are sent before their replies are read, so that neither side waits for a full socket.
+/// The most commands that are sent before their replies are read, so that neither side blocks on a full
+/// socket.
 const PIPELINED: usize = 200;
 const DESCRIBED_MAX: usize = 100;
 /// The most bytes that are kept of each string in a value. This is more than is shown.
@@ -71,8 +72,9 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
     let config = access.directory.config().clone();
     let configured = config.client.password.as_ref().map(|password| hash_password(password.0.as_bytes()));
     let is_open = access.directory.routes().latest().front_ends.users().is_open(&query.user, configured);
-    // The node's own connection may come from loopback, where a user without a password can log in. With
-    // `client.insecure`, a firewall may be all that protects the client port.
+    // Refuse a user without a password if remote callers can reach this endpoint. The node's own connection
+    // may come from loopback, where such a user can log in. With `client.insecure`, a firewall may be all
+    // that protects the client port.
     if is_open && !is_local(&config.admin.listen) && (config.admin.open_reads || !config.client.insecure) {
         let why = "this user has no password, and this endpoint listens beyond loopback; log in as a user with a password";
         return Err(error(403, why));
@@ -101,8 +103,8 @@ fn connect(config: &Resolved, query: &Query, secret: &str) -> io::Result<Connect
     // The certificate has the name by which clients know the node.
     let address = if tls.is_some() { &config.own_member().client } else { &config.client.listen };
     let mut connection = Server { address: address.clone(), tls, ..Server::default() }.connect()?;
-    // Behind a load balancer another node may answer, and refuse this secret. The user's quota then applies,
-    // and a refusal fails the page.
+    // The secret exempts this connection from the user's quota. Behind a load balancer another node may
+    // answer, and refuse the secret. The quota then applies, and exceeding it fails the page.
     connection.ask(&[b"HELLO", b"2", b"CONSOLE", secret.as_bytes()])?;
     connection.call(&[b"AUTH", query.user.as_bytes(), query.password.as_bytes()])?;
     connection.select(query.database)?;

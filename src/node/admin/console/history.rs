@@ -31,19 +31,19 @@ pub(crate) async fn record_history(context: Rc<Context>) {
     loop {
         env::sleep(std::mem::replace(&mut pause, PERIOD)).await;
         let (old, mut new) = (std::mem::replace(&mut before, read()), before.clone());
-        let [writes, reads, passed, cpu] = std::array::from_fn(|at| (new.0[at] - old.0[at]).max(0.0));
+        let [writes, reads, elapsed, cpu] = std::array::from_fn(|at| (new.0[at] - old.0[at]).max(0.0));
         // The subtraction fails after a class was dropped.
         let has_writes = new.1.subtract(&old.1).is_ok() && !new.1.is_empty();
         let [p50, p99, p999] = [0.5, 0.99, 0.999]
             .map(|it| if has_writes { new.1.value_at_quantile(it) as f64 / 1e9 } else { f64::NAN });
         let disk = host::space(&node.dir).map_or(f64::NAN, |[free, size]| 1.0 - free as f64 / size as f64);
         let point = [
-            writes / passed,
-            reads / passed,
+            writes / elapsed,
+            reads / elapsed,
             p50,
             p99,
             p999,
-            cpu / passed,
+            cpu / elapsed,
             env::resident_bytes() as f64,
             disk,
         ];

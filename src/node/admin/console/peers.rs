@@ -25,8 +25,11 @@ const REPLY: u8 = 1;
 const POINT: u8 = 2;
 const LEADS: u8 = 3;
 const REPLY_BYTES_MAX: usize = 16 << 10;
-/// This many threads fill about a quarter of a reply.
+/// When a reply is too long, threads beyond this number are dropped before the summary is shortened. This
+/// many fill about a quarter of a reply.
 const THREADS_KEPT: usize = 32;
+/// When a reply is too long, lists of replica sets up to this length are not shortened. `SYMPTOMS_KEPT` is
+/// the same for symptoms.
 const SETS_KEPT: usize = 16;
 const SYMPTOMS_KEPT: usize = 4;
 /// However many consoles are open, a node asks at most this often. It answers each peer at most twice as often.
@@ -37,8 +40,7 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// An older summary is not shown.
 const AGE_MAX: Duration = Duration::from_secs(3);
 
-/// A summary with additional fields. `Summary` is part of the released API, so it cannot get another field.
-/// Older nodes read a reply as a plain summary, and send only that.
+/// A node's summary, with the other parts of its report.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Reply {
     #[serde(flatten)]
@@ -159,7 +161,7 @@ fn encode_reply(mut reply: Reply) -> Vec<u8> {
             return bytes;
         }
         let Reply { summary, threads, usage, health, .. } = &mut reply;
-        // The other members of a replica set report it too.
+        // Replica sets can be dropped first, because their other members report them too.
         if let Some(usage) = usage.as_mut().filter(|it| SETS_KEPT < it.sets.len()) {
             usage.sets.truncate(usage.sets.len() / 2);
             continue;

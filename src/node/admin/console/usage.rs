@@ -16,7 +16,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// A class raises the alert again only after its usage has fallen below this fraction of its quota.
 const RECOVERED: f64 = 0.8;
 
-/// Returns the usage of each replica set that holds keys, summed over its local replicas that are `wanted`.
+/// Returns the usage of each *replica set* (a run of a class's partitions that have the same members) that
+/// holds keys, summed over its local replicas that are `wanted`. Each comes with the id of its first group.
 fn sets(groups: &Groups, wanted: impl Fn(&Group) -> bool) -> Vec<(u32, ClassUsage)> {
     let mut sets = BTreeMap::<u32, ClassUsage>::new();
     let has_data = |group: &Group| group.is_member && groups.catalog.is_owner(&group.class);

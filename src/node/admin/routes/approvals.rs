@@ -45,7 +45,7 @@ async fn local_state(access: &GroupAccess) -> Option<State> {
     Some(State::decode(&Register::decode(&payload).value, &access.directory.config().cluster.id.to_string()))
 }
 
-/// See `Observation::approvals`.
+/// The approvals with which a replacement could begin now, each as (spare, node to replace, fingerprint).
 pub(super) async fn current(directory: &Directory) -> SortedSet<(u32, u32, String)> {
     let parts = first_stages(directory).await;
     let (catalog, now) = (&directory.latest().catalog, &directory.membership().latest().membership);
@@ -124,8 +124,8 @@ pub(super) async fn release(context: &Context, access: &GroupAccess, request: &R
     let catalog = &access.directory.latest().catalog;
     let part = part.filter(|part| part.replacement == wanted && part.is_for(catalog));
     let checked = match part.as_ref().and_then(|part| part.stage.as_ref()) {
-        // This node's catalog has the signature of an earlier stage, so a quorum has already seen the
-        // evidence.
+        // The catalog has advanced, so the signature of an earlier stage was used, and a quorum has already
+        // seen the evidence.
         Some(stage) if stage.base < catalog.version => check_moved(context, catalog, &stage.ends).await,
         _ => check_lost(context, access, old).await,
     };
@@ -134,6 +134,8 @@ pub(super) async fn release(context: &Context, access: &GroupAccess, request: &R
     Ok(json!({ "share": part.share }))
 }
 
+/// Fails unless this node has proof that member `id` is Byzantine, or has not reached it for
+/// `healing.replace_after` and may replace it.
 async fn check_lost(context: &Context, access: &GroupAccess, id: MemberId) -> Result<(), String> {
     let (healing, now) =
         (&access.directory.config().healing, &access.directory.membership().latest().membership);

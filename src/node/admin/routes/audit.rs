@@ -1,4 +1,5 @@
-//! `GET /audit`, the events of witnesses, and the JSON form of an entry.
+//! The routes of the audit trail: `GET /audit`, the route that takes the events of witnesses, and the JSON
+//! form of an entry.
 
 use super::error;
 use quorate_control::audit::trail::Trail;

@@ -96,7 +96,8 @@ pub(in crate::admin) async fn barrier(context: &Context, request: &Request) -> R
     }
 }
 
-/// Where a marker goes.
+/// Where a marker is submitted. With `is_ordered` it goes through the group's log, as a Byzantine-tolerant
+/// group needs, instead of being a plain read.
 #[derive(Clone, Copy)]
 enum Target {
     Group {
@@ -114,7 +115,8 @@ pub(in crate::admin) struct Captured {
     /// The requested groups of which this node has no replica, or one that is known to differ from the others.
     missing: Vec<GroupId>,
     is_source: bool,
-    /// Set if the client expects keys in group 1.
+    /// Set if the client expects keys in group 1. It is used to notice that a resize has moved them out
+    /// meanwhile.
     directory: Option<Directory>,
     /// How long the client may read nothing.
     stall_max: Duration,
@@ -215,12 +217,12 @@ impl Captured {
         }
         let mut waiting_since = env::now();
         while !self.captures.is_empty() && env::since(waiting_since) < STALL_MAX {
-            let begun = self
+            let ready = self
                 .captures
                 .iter()
                 .enumerate()
                 .find_map(|(at, (_, capture, _))| Some((at, capture.next()?)));
-            let Some((at, mut first)) = begun else {
+            let Some((at, mut first)) = ready else {
                 out.pause().await?;
                 continue;
             };

@@ -1,4 +1,5 @@
-//! `/compaction`: begins a compaction of this node, and shows its progress.
+//! `/compaction`: begins a *compaction* of this node, which erases deleted and overwritten data from all its
+//! files, and shows its progress.
 
 use super::error;
 use quorate_core::base::{GroupId, level, lock};
@@ -32,7 +33,8 @@ pub(in crate::admin) fn answer(context: &Context, request: &Request) -> Response
         Some((id.to_string(), json!({"written": replication.written, "copied": copied})))
     });
     let membership = &directory.membership().latest().membership;
-    // The list of kept files is complete only if it is read after `is_done`.
+    // The list of *kept* files, those that may still hold deleted data, is complete only if it is read after
+    // `is_done`.
     let (number, is_done) = (compaction.number(), compaction.is_done());
     let (waiting, mut kept) = (compaction.waiting(), compaction.kept());
     for group in

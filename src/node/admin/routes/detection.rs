@@ -1,4 +1,5 @@
-//! `GET /suspects`, `POST /suspects/scores` and `GET /features`.
+//! The routes of fault detection: `GET /suspects` shows its report, `POST /suspects/scores` takes the scores
+//! of an outside detector, and `GET /features` exports its measurements as CSV.
 
 use super::error;
 use quorate_control::detection::id_of;

@@ -260,6 +260,7 @@ async fn remove_spare(context: &Context, access: &GroupAccess, request: &Request
     Ok(json!({ "removed": id }))
 }
 
+/// `POST /healing/observe`: applies the controller's restrictions, and returns this node's observations.
 async fn observe(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
     let Instruction { restrictions, wants_probe, wants_reads } = body(request)?;
     let (directory, healing) = (&access.directory, &context.status.healing);

@@ -158,8 +158,8 @@ pub(in crate::admin) async fn progress(context: &Context) -> Response {
     Response::json(200, &answer)
 }
 
-/// `POST /members/leave?id=N`: a learner that is about to be removed answers its clients and closes their connections, while it still
-/// receives the log. It serves no client again until it restarts.
+/// `POST /members/leave?id=N`: makes a learner that is about to be removed answer its clients and close their
+/// connections, while it still receives the log. It serves no client again until it restarts.
 pub(in crate::admin) fn leave(context: &Context, request: &Request) -> Response {
     let facts = context.status.facts();
     let id = context.probe.groups().map(|access| access.directory.config().member_id().to_string());
@@ -173,7 +173,7 @@ pub(in crate::admin) fn leave(context: &Context, request: &Request) -> Response 
     Response::json(202, &json!({ "connections": facts.connections }))
 }
 
-/// `POST /drain`: hands over every leadership and takes none, until `?undo` or a restart.
+/// `POST /drain`: hands over the leadership of every group and accepts none, until `?undo` or a restart.
 pub(in crate::admin) async fn drain(context: &Context, request: &Request) -> Response {
     let is_drained = request.parameter("undo").is_none();
     context.status.healing.set_drained(is_drained);

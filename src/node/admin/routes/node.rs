@@ -41,9 +41,12 @@ pub(super) fn live(status: &Status) -> Response {
         return Response::text(200, "ok\n");
     }
     let mut body = String::new();
-    for (core, still) in stalled {
-        let _ =
-            writeln!(body, "the event loop of core {core} has been stalled for {:.1} s", still.as_secs_f64());
+    for (core, stalled_for) in stalled {
+        let _ = writeln!(
+            body,
+            "the event loop of core {core} has been stalled for {:.1} s",
+            stalled_for.as_secs_f64()
+        );
     }
     Response::text(503, body)
 }
@@ -106,6 +109,7 @@ pub(super) async fn ready(context: &Context, request: &Request) -> Response {
     Response::text(if ready { 200 } else { 503 }, body)
 }
 
+/// The name of a readiness check, and a sentence on why it has passed or failed.
 type Check = (&'static str, Result<String, String>);
 
 /// Checks for stalled stores. This check is listed only when it fails.
@@ -186,7 +190,8 @@ pub(super) fn status(context: &Context, request: &Request) -> Response {
     value["capacity"] = json!(context.probe.groups().map(|access| Capacity::of(&access.directory)));
     value["uptime_seconds"] = json!(status.uptime().as_secs());
     let stalled = status.stalled();
-    let cores = stalled.iter().map(|(core, still)| json!({ "core": core, "seconds": still.as_secs() }));
+    let cores =
+        stalled.iter().map(|(core, stalled_for)| json!({ "core": core, "seconds": stalled_for.as_secs() }));
     value["stalled_cores"] = cores.collect();
     Response::json(200, &value)
 }
@@ -211,6 +216,7 @@ pub(super) async fn transfer(context: &Context, request: &Request) -> Response {
     })
 }
 
+/// `POST /feature-level?excuse=N`: raises the feature level without waiting for these dead members.
 pub(super) async fn excuse(context: &Context, request: &Request) -> Response {
     let id =
         |text: &str| text.parse().ok().filter(|id| (1..=NODES_MAX).contains(&usize::from(*id))).map(NodeId);

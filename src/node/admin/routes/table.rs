@@ -33,9 +33,9 @@ type Pending<'a> = Pin<Box<dyn Future<Output = Response> + 'a>>;
 #[derive(Clone, Copy)]
 pub(in crate::admin) enum Handler {
     Call(for<'a> fn(&'a Context, &'a Request) -> Pending<'a>),
-    /// Takes over the connection.
+    /// Streams a backup's snapshots, and takes over the connection for that.
     Capture,
-    /// Needs the server's TLS credentials.
+    /// A step of the renewal of the TLS certificate, which needs the server's credentials.
     Renewal,
 }
 

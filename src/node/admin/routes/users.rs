@@ -55,6 +55,8 @@ fn access(context: &Context) -> Result<&GroupAccess, Response> {
     Ok(access)
 }
 
+/// Writes a change of the users to group 1, and then waits until other nodes can no longer be using the old
+/// ones.
 async fn change(access: &GroupAccess, batch: Vec<u8>) -> Result<(), Response> {
     call(access, batch, true).await?;
     let routes = access.directory.routes().latest();

@@ -1,5 +1,5 @@
-//! Recovery, which runs before the agents start: determines the node's identity and incarnation, and reads
-//! its stored state.
+//! Recovery, which runs before the agents start: determines the node's identity and incarnation (the number
+//! of this run of the process), and reads its stored state.
 
 mod shard;
 
@@ -24,11 +24,11 @@ pub(crate) type RecordObserver = Box<dyn FnMut(&Record) + Send>;
 pub struct Known {
     superblock: Superblock,
     identity: Identity,
-    /// The origin of the batches that this incarnation creates.
+    /// The origin (node, front end and incarnation) that labels the batches of this incarnation.
     pub origin: Origin,
     /// The known epoch certificates. The last one has the membership with which the node starts.
     certificates: Vec<EpochCertificate>,
-    begun: Instant,
+    started_at: Instant,
     /// The oldest snapshot to keep, for each group of the shards that were recovered so far.
     oldest_snapshots: BTreeMap<GroupId, Option<Slot>>,
     pub(crate) observer: Option<RecordObserver>,
@@ -54,7 +54,7 @@ pub(crate) fn identify(config: &Resolved, driver: &mut dyn Driver) -> Result<Kno
 
 /// Like `identify`, with the random bits that make the incarnation unique passed in.
 pub fn identify_with(config: &Resolved, driver: &mut dyn Driver, random: u64) -> Result<Known, RunError> {
-    let begun = driver.now();
+    let started_at = driver.now();
     let identity = Identity { cluster: config.cluster.id.0, node: config.node.id };
     let superblock = Superblock::begin(driver, &config.node.dir, identity, config.membership().0, random)?;
     let origin = Origin { node: config.node.id, lane: 0, boot: superblock.generation };
@@ -63,7 +63,7 @@ pub fn identify_with(config: &Resolved, driver: &mut dyn Driver, random: u64) ->
         identity,
         origin,
         certificates: members::certificates(config)?,
-        begun,
+        started_at,
         oldest_snapshots: BTreeMap::new(),
         observer: None,
         repairs: false,

@@ -2,7 +2,8 @@
 //! snapshots.
 //!
 //! An *era* is the period in which a group runs one protocol. In the log, a group's id is tagged with its
-//! era.
+//! era. The *mirror* is the log's redundant copy, from which damage is restored. A replica that lacks data
+//! which only its peers have is *suspended* until it is repaired.
 
 use super::Known;
 use quorate_catalog::switch::{ready_marker, tagged, untagged};
@@ -41,31 +42,34 @@ use std::time::Duration;
 /// The stored state of one shard.
 pub struct BootedShard {
     pub rest: Rest,
-    /// The origin of the batches that this incarnation creates.
+    /// The origin (node, front end and incarnation) that labels the batches of this run of the process.
     pub origin: Origin,
     /// The shard's log.
     pub log: Log,
     /// The snapshot that each group started from, preceded by the previous one if that is kept.
     pub snapshots: Vec<(SnapshotId, PathBuf)>,
-    /// Warnings about newer snapshots that could not be used, although the log made up for them.
+    /// Warnings about newer snapshots that could not be used. An older snapshot and the log were used
+    /// instead.
     pub passed_over: Vec<String>,
     /// The time since the node began to start.
     pub took: Duration,
 }
 
-/// The part of a shard's state that only the wiring uses.
+/// The part of a shard's state that is needed only to build its agents.
 pub struct Rest {
     pub superblock: Superblock,
     /// The node's starts, and where each ended in this shard's log.
     pub history: History,
     /// Sorted by group id.
     pub replicas: Vec<Recovered>,
+    /// What the log says about the catalog and the eras, and the records that must still be appended to it.
     pub logged: Logged,
 }
 
 /// One group's replica.
 pub struct Recovered {
     pub group: GroupId,
+    /// The protocol core.
     pub engine: Engine,
     pub store: Store,
 }
@@ -81,9 +85,13 @@ impl BootedShard {
     }
 }
 
-/// Reads back one shard, and gives `directory` the catalog that its log holds. Blocks; no file stays open.
+/// Recovers one shard, and gives `directory` the catalog that its log holds. Blocks; no file stays open.
 ///
-/// Call it for every shard in rising order: the last call records in the superblock that the logs exist, and removes old snapshots.
+/// It replays the log, loads each group's snapshot and starts its core, and then notes the logs and snapshots
+/// of departed groups and old eras for removal.
+///
+/// Call it for every shard in rising order: the last call records in the superblock that the logs exist, and
+/// removes old snapshots.
 pub fn boot_shard(
     known: &mut Known,
     directory: &Directory,
@@ -122,7 +130,7 @@ pub fn boot_shard(
     }
     let Loader { snapshots, passed_over, mut logged, now, .. } = loader;
     let is_here = |group: &GroupId| directory.shard_of(*group) == shard;
-    replay.dropped.extend(replay.recoveries.into_keys().chain(replay.passed));
+    replay.dropped.extend(replay.recoveries.into_keys().chain(replay.old_eras));
     // The replica agent drops a departed group's log under the untagged id. The logs of all other eras are
     // dropped here.
     let is_old_era = |id: &&GroupId| untagged(**id) != **id || !groups.has_left(**id);
@@ -140,7 +148,14 @@ pub fn boot_shard(
     }
     let logged = Logged { version: replay.version, leftovers, ..logged };
     let rest = Rest { superblock: known.superblock, history, replicas: recovered, logged };
-    Ok(BootedShard { rest, origin: known.origin, log, snapshots, passed_over, took: now.since(known.begun) })
+    Ok(BootedShard {
+        rest,
+        origin: known.origin,
+        log,
+        snapshots,
+        passed_over,
+        took: now.since(known.started_at),
+    })
 }
 
 /// Deletes a group's snapshots if `snapshots::discard` has marked them. Returns whether they were marked.
@@ -166,6 +181,7 @@ fn in_group(group: GroupId, error: RunError) -> RunError {
     if group == GROUP_ONE { error } else { RunError::Group { group, error: Box::new(error) } }
 }
 
+/// The id under which the group's current era is logged.
 fn log_id(group: &Group) -> GroupId {
     tagged(group.id, group.class.era.number)
 }
@@ -192,12 +208,14 @@ struct Replay<'a> {
     groups: Arc<Groups>,
     /// The version of the newest catalog in this log.
     version: u64,
-    /// An error counts only if a later catalog does not drop the group: part of a dropped group's records may be gone.
+    /// An error here fails the start only if no later catalog drops the group, because part of a dropped
+    /// group's records may be gone.
     recoveries: Recoveries,
-    /// Groups that were dropped or have moved away, and whose drop is not in this log.
+    /// Groups that were dropped or have moved away, and for which this log has no `Drop` record yet.
     dropped: SortedSet<GroupId>,
-    /// Eras that the catalog has left behind, and whose drop is not in this log.
-    passed: SortedSet<GroupId>,
+    /// The tagged ids in this log that belong to no era which the group can still run, and that have no
+    /// `Drop` record yet.
+    old_eras: SortedSet<GroupId>,
 }
 
 /// Replays the log. If it is damaged, restores it from its mirror and replays it once more.
@@ -226,6 +244,7 @@ fn replay_or_restore<'a>(
     replay_log(known, (directory, shard), true, driver)
 }
 
+/// Whether repairs are enabled, and the cluster has another member to repair from.
 fn has_peers(known: &Known, directory: &Directory) -> bool {
     let stored = members::stored::read(&directory.config().node.dir);
     known.repairs && 1 < stored.as_ref().unwrap_or(&known.certificate().membership).members.len()
@@ -262,6 +281,8 @@ fn log_options(known: &Known, directory: &Directory, shard: u8) -> log::Options 
     options
 }
 
+/// Reads the shard's log, and replays each record. `is_restored` is set for the second attempt, after damage
+/// was restored from the mirror.
 fn replay_log<'a>(
     known: &mut Known,
     (directory, shard): (&'a Directory, u8),
@@ -269,9 +290,9 @@ fn replay_log<'a>(
     driver: &mut dyn Driver,
 ) -> Result<(Log, History, Replay<'a>), RunError> {
     let (options, superblock) = (log_options(known, directory, shard), &mut known.superblock);
-    let (recoveries, dropped, passed) = Default::default();
+    let (recoveries, dropped, old_eras) = Default::default();
     let mut replay =
-        Replay { directory, shard, groups: directory.latest(), version: 0, recoveries, dropped, passed };
+        Replay { directory, shard, groups: directory.latest(), version: 0, recoveries, dropped, old_eras };
     let (mut outcome, mut history) = (Ok(()), superblock.history_of(shard));
     let mut take = |stored: Stored, is_intact| {
         if let Some(observer) = &mut known.observer {
@@ -295,11 +316,12 @@ const _: () =
     assert!(CATALOG_BYTES_MAX <= quorate_replica::sizes::Sizes::NODE.body_max, "a catalog fits a record");
 
 impl Replay<'_> {
-    /// Keeps the marker of a replica that was ready for the next era, and has not entered it.
+    /// Restores the fact that a replica was ready for the next era, if it has not entered that era yet. The
+    /// log holds this fact as a record under the special id `ready_marker`.
     fn restore_ready(&mut self, group: &Group) {
         let era = group.class.era.number;
         let is_waiting = group.class.is_switching() && group.handover.core_era() < era;
-        if is_waiting && self.passed.remove(&ready_marker(group.id, era)) {
+        if is_waiting && self.old_eras.remove(&ready_marker(group.id, era)) {
             group.handover.set_ready_for(era);
         }
     }
@@ -315,6 +337,8 @@ impl Replay<'_> {
         (stored.kind == RecordKind::Entry || !is_byzantine) && Record::load(stored).is_ok()
     }
 
+    /// Replays one record: adopts a catalog, forgets a dropped group, or passes the record to the recovery of
+    /// its group and era.
     fn record(&mut self, stored: &Stored) -> Result<(), RunError> {
         let (id, unreadable) = (stored.group, |why: String| RunError::Record { slot: stored.place, why });
         match Record::load(stored).map_err(|error| unreadable(error.to_string()))? {
@@ -328,7 +352,7 @@ impl Replay<'_> {
             Record::Drop { .. } => {
                 self.recoveries.remove(&id);
                 self.dropped.remove(&id);
-                self.passed.remove(&id);
+                self.old_eras.remove(&id);
             }
             record => {
                 if let Some(entry) = logged_entry(&record).filter(|_| id == GROUP_ONE) {
@@ -339,7 +363,7 @@ impl Replay<'_> {
                     Some(group) => {
                         let mut eras = [&**group, group.earliest()].into_iter();
                         let Some(group) = eras.find(|group| log_id(group) == id) else {
-                            self.passed.insert(id);
+                            self.old_eras.insert(id);
                             return Ok(());
                         };
                         let recovery = self.recoveries.entry(id).or_insert_with(|| Ok(begin_recovery(group)));
@@ -410,6 +434,9 @@ impl<'a> Loader<'a> {
         Ok(loader)
     }
 
+    /// Recovers one group's replica. Loads the newest usable snapshot, determines the era, and starts the
+    /// core from that era's records. If damage or a gap makes that impossible, the replica is suspended, and
+    /// gets an empty core.
     fn finish(
         &mut self,
         group: &Group,
@@ -426,7 +453,7 @@ impl<'a> Loader<'a> {
         );
         let snapshot = snapshots.last().map(|(id, _)| *id).unwrap_or_default();
         let state = Borrow::<Applier<Keyspace>>::borrow(&store).era();
-        // A replica has entered an era with its first snapshot or record there.
+        // A replica has entered an era once it has a snapshot or a log record of that era.
         let group = if recoveries.contains_key(&log_id(group)) { group } else { group.in_era(state.number) };
         let era = group.class.era.number;
         let recovery = match recoveries.remove(&log_id(group)) {
@@ -498,7 +525,8 @@ impl<'a> Loader<'a> {
         has_peers(self.known, self.directory)
     }
 
-    /// A Paxos replica keeps the values below its snapshot for others, so it must forget those that are damaged.
+    /// Compacts a Paxos log up to `snapshot`. A Paxos replica normally keeps the values below its snapshot
+    /// for other replicas, but must not serve damaged ones.
     fn pass_missing(
         &mut self,
         group: &Group,
@@ -534,7 +562,8 @@ impl<'a> Loader<'a> {
         }
     }
 
-    /// Suspends a replica until it is repaired. It lacks these bodies, or else a snapshot of `slot`.
+    /// Suspends a replica until it is repaired. It lacks the log entries in `bodies` or, if that is empty, a
+    /// snapshot of `slot`.
     fn suspend(
         &self,
         group: &Group,
@@ -555,12 +584,13 @@ impl<'a> Loader<'a> {
             (None, None) if self.is_discarded => "it was discarded to make room".into(),
             (None, None) => format!("the snapshot of slot {slot} is missing"),
         };
-        let held = self.log.index().group(log_id(group));
-        let compacted = held.map(|it| it.compacted_slot()).unwrap_or_default();
+        let logged_group = self.log.index().group(log_id(group));
+        let compacted = logged_group.map(|it| it.compacted_slot()).unwrap_or_default();
         let needed = match () {
-            // Nothing of the old replica may be applied to the new one.
+            // Require a snapshot beyond every slot on disk, so that no old record is applied to the repaired
+            // state.
             _ if group.class.protocol.capabilities().is_eventual() => {
-                let end = Slot(held.map_or(0, |it| it.places().end)).max(slot).max(compacted);
+                let end = Slot(logged_group.map_or(0, |it| it.places().end)).max(slot).max(compacted);
                 damaged.iter().map(|(slot, ..)| *slot).fold(end, Slot::max).next()
             }
             _ if bodies.is_empty() => slot.max(compacted),

@@ -19,9 +19,12 @@ pub struct Application {
     /// `None` if the agent is not needed, or runs already.
     pub take: Option<Box<dyn NodeAgent>>,
     pub reply: Option<Box<dyn NodeAgent>>,
+    /// Lets an embedded engine observe the replica and inject messages.
     pub tap: Option<Box<dyn Tap>>,
     /// The address to dial in place of a member's own; `None` for a node that neither listens nor dials.
     pub redirects: Option<Redirect>,
+    /// Produces the bytes that follow the refusal of a peer's handshake. An engine tells removed nodes of
+    /// their removal this way.
     pub notice: Option<RefusalNotice>,
 }
 
@@ -43,6 +46,7 @@ pub(super) struct Agents {
     pub rx: Rx,
     pub open: Vec<Open>,
     pub replica: ReplicaAgent,
+    /// Stands between the replica and its peers, on a node that a test makes Byzantine.
     pub interceptor: Option<Interceptor>,
     pub log: LogAgent,
     pub seal: Vec<Seal>,
@@ -50,6 +54,7 @@ pub(super) struct Agents {
 }
 
 impl Agents {
+    /// Returns these agents and those of `application`, each with its role, in pipeline order.
     pub fn around(self, application: Application) -> Vec<(Role, Box<dyn NodeAgent>)> {
         let Application { store, take, reply, tap, redirects, notice } = application;
         let rx = redirects.map(|redirects| self.rx.redirecting(redirects).refusing_with(notice));

@@ -1,5 +1,8 @@
-//! Creates the agents of the client port. They start before recovery has finished, and tell clients that the
-//! node is loading.
+//! Creates the agents of the client port. Each *front end* is a pair of them: `take` parses commands, and
+//! `reply` sends the results. They start before recovery has finished, and tell clients that the node is
+//! loading.
+//!
+//! The *exchange* carries batches between any front end and any shard.
 
 use super::Ending;
 use super::ports::{self, PeerPort};
@@ -41,6 +44,7 @@ pub struct Begun {
     pub(super) shard_ends: ShardEnds,
     pub(super) spread: Spread,
     pub(super) peer_port: Option<PeerPort>,
+    /// The facts about the node that clients can query.
     pub(super) view: View,
     pub(super) peer_counters: BTreeMap<NodeId, PeerCounters>,
     /// On shard 0 these are the counters of group 1. On the other shards they hold only values that concern
@@ -49,9 +53,11 @@ pub struct Begun {
     pub(super) store_status: StoreStatus,
 }
 
+/// The ends of the client port's rings that the replica and the store hold.
 pub(super) struct ShardEnds {
     pub requests: Consumer<Demand>,
     pub answers: Producer<Answer>,
+    /// The answers of the replica agent, to requests that it fails. `answers` has those of the store.
     pub refusals: Producer<Answer>,
 }
 
@@ -73,6 +79,9 @@ impl Begun {
 
 /// Creates the front ends of every shard. `directory` must have been made for `placement`, and `doorbell`
 /// wakes a thread of a shard.
+///
+/// With one front end per shard, that front end talks to the replica and the store directly. With more, two
+/// helper agents on the threads of the replica and the store do so for all of them.
 pub fn begin(
     directory: &Directory,
     origin: Origin,
@@ -145,6 +154,7 @@ fn client_rings(capacity: usize) -> (ShardEnds, ClientEnds) {
 /// The resources that belong to one front end.
 struct FrontEnd {
     number: u8,
+    /// This front end's sending and receiving side of the exchange.
     halves: (Dispatcher, Collector),
     port: Option<SharedPort>,
 }

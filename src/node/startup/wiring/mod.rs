@@ -1,5 +1,5 @@
-//! Creates a node's agents, and connects them with rings and shared counters. Agents are connected nowhere
-//! else.
+//! Creates a node's *agents*, the stages of its pipeline, and connects them with rings and shared counters.
+//! Agents are connected nowhere else.
 //!
 //! ```text
 //!  peers   -> rx -> open -\                          rings: bounded, one producer, one consumer, all downstream
@@ -8,6 +8,9 @@
 //!               \              v
 //!                \-> reply <- store <-> snapshot manager (admin thread)
 //! ```
+//!
+//! A *role* is one of these stages. `open` verifies incoming frames, and `seal` authenticates outgoing ones.
+//! `take` parses client commands, and `reply` sends the results.
 
 mod agents;
 mod front_end;
@@ -86,6 +89,7 @@ pub struct Wired {
     /// The agents that connect the several threads of one role. There are none unless the shard's placement
     /// needs them.
     pub helpers: Vec<Helper>,
+    /// The rings whose reader is on another thread than their writer, and must be woken.
     pub(crate) crossings: Vec<CrossThreadRing>,
     /// The snapshot manager's ends of its rings.
     pub manager_ports: snapshots::Ports,
@@ -93,7 +97,7 @@ pub struct Wired {
     pub probe: Arc<DataPlaneProbe>,
     /// The current membership, as the replica publishes it.
     pub membership: SharedMembership,
-    /// Makes this node's next keys.
+    /// Generates this node's next key pair, for a key rotation.
     pub keys: Maker,
     /// Reports the replica's status to operators.
     pub reporter: ReplicaReporter,
@@ -103,6 +107,7 @@ pub struct Wired {
     pub links: Consumer<LinkEvent>,
     pub ending: Ending,
     pub peers: BTreeMap<NodeId, PeerCounters>,
+    /// The feature levels: in force, wanted, and stored in the superblock.
     pub(crate) levels: Levels,
     /// The node's groups.
     pub directory: Directory,
@@ -140,7 +145,8 @@ pub struct AgentEnv<'a> {
     pub verifies_ahead: bool,
 }
 
-/// Makes the other agents of one shard, and connects them all.
+/// Creates the agents of one recovered shard, except for the front ends that `begun` already has, and
+/// connects them all.
 pub fn wire_shard(begun: Begun, secrets: Secrets, booted: BootedShard, around: AgentEnv) -> Wired {
     wire_embedded(begun, secrets, booted, around, None)
 }
@@ -400,7 +406,8 @@ fn subscriptions(
     Some(Subscriptions::new(hub, links.clone(), doorbells(Role::Replica)))
 }
 
-/// Collects the shared counters that flow back to the replica.
+/// Collects the shared counters that flow back to the replica. `is_volatile` means that the log does not sync
+/// its writes.
 fn observed(
     is_volatile: bool,
     durable: &SharedCounter,

@@ -13,6 +13,7 @@ pub(super) struct PeerPort {
     shards: Shards,
 }
 
+/// A doorbell whose target is set later. Until then, ringing it does nothing.
 #[derive(Default)]
 struct LateDoorbell(OnceLock<Arc<dyn Doorbell>>);
 

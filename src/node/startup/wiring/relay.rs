@@ -10,10 +10,10 @@ use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::{Metered, Report};
 
-/// The writers of these rings limit their bytes in flight, and a relay should add little to that. It keeps at
-/// most this many bytes in each output ring when it splits, and at most `JOINED_MAX` values in the output
-/// ring when it merges.
+/// A splitting relay keeps at most this many bytes in each output ring. The writers of the rings limit their
+/// bytes in flight, and a relay should add little to that.
 const DIVIDED_BYTES_MAX: usize = 1 << 20;
+/// A merging relay keeps at most this many values in its output ring, for the same reason.
 const JOINED_MAX: usize = 64;
 
 /// The peer of a value, and its size in bytes where its ring limits that.
@@ -21,10 +21,12 @@ pub(super) type Classify<T> = fn(&T) -> (NodeId, usize);
 
 pub(super) struct Relay<T> {
     inputs: Vec<Consumer<T>>,
+    /// Each output ring, with a count of the bytes in it.
     outputs: Vec<(Producer<T>, Load)>,
     classify: Classify<T>,
     /// The input that is served next.
     next: usize,
+    /// When to try again, after an output ring was full.
     retry_at: Option<Instant>,
 }
 
@@ -39,7 +41,8 @@ impl<T> Relay<T> {
         Relay { inputs, outputs, classify: |_| (NodeId(0), 0), next: 0, retry_at: None }
     }
 
-    /// Moves the next value of one input. `None` if there is none, and false if its ring is full.
+    /// Moves the next value of one input. Returns `None` if the input is empty, `Some(false)` if the output
+    /// is full, and `Some(true)` if it has moved the value.
     fn step(&mut self, input: usize) -> Option<bool> {
         let (peer, bytes) = (self.classify)(self.inputs[input].waiting().next()?);
         let (count, is_joining) = (self.outputs.len(), 1 < self.inputs.len());

@@ -1,4 +1,5 @@
-//! The rings within one shard.
+//! Creates the rings (bounded single-producer, single-consumer queues) within one shard, and hands their ends
+//! to the agents. The parent module has the diagram.
 
 use super::Doorbells;
 use super::front_end::ShardEnds;
@@ -25,25 +26,39 @@ use std::sync::Arc;
 
 /// All rings of a shard but those of the client port, each with its two ends.
 pub(super) struct Rings {
+    /// From `rx` to `open`: received frames.
     incoming: (Producer<Incoming>, Consumer<Incoming>),
+    /// From `rx` to `seal`: peer links that went up or down. `send_links` tells `tx`, and `link_events` the
+    /// status.
     seal_links: (Producer<SealLink>, Consumer<SealLink>),
     send_links: (Producer<SendLink>, Consumer<SendLink>),
     link_events: (Producer<LinkEvent>, Consumer<LinkEvent>),
+    /// From `open` to the replica: verified messages.
     opened: (Producer<Opened>, Consumer<Opened>),
+    /// From the replica to `seal`: messages for peers.
     outgoing: (Producer<Outgoing>, Consumer<Outgoing>),
+    /// From `seal` to `tx`: authenticated frames.
     sealed: (Producer<SealedFrame>, Consumer<SealedFrame>),
+    /// From the replica to the log: records to append.
     records: (Producer<Stored>, Consumer<Stored>),
+    /// From the replica to the log: requests to read entries. `fetched` returns the results.
     fetches: (Producer<LogFetch>, Consumer<LogFetch>),
     fetched: (Producer<LogFetched>, Consumer<LogFetched>),
+    /// From the replica to the store: committed entries and other work. `feedback` leads back.
     decided: (Producer<Decided>, Consumer<Decided>),
     feedback: (Producer<Feedback>, Consumer<Feedback>),
     store_outgoing: (Producer<Outgoing>, Consumer<Outgoing>),
+    /// From the store to the snapshot manager: requests. `replica_keeps` has those of the replica.
     store_keeps: (Producer<Keep>, Consumer<Keep>),
     replica_keeps: (Producer<Keep>, Consumer<Keep>),
+    /// From the snapshot manager to the replica: results.
     kept: (Producer<Kept>, Consumer<Kept>),
+    /// From the snapshot manager to the store: snapshots to load.
     loads: (Producer<Load>, Consumer<Load>),
 }
 
+/// The ends that one `seal` agent holds: messages from the replica and from the store, link changes, and its
+/// output.
 pub(super) type SealEnds = ([Consumer<Outgoing>; 2], Consumer<SealLink>, Producer<SealedFrame>);
 
 /// The ends of the rings, by the agent that holds them.

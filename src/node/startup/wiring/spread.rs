@@ -1,4 +1,6 @@
-//! [`Spread`]: connects the agents of a shard that run on several threads.
+//! [`Spread`] connects the agents of a shard that run on several threads. It adds relays where a *role* (a
+//! stage of the pipeline) has several agents, and records the rings that cross threads, so that a writer can
+//! wake the reader.
 
 use super::relay::{Classify, Relay};
 use crate::startup::placement::Placement;
@@ -19,6 +21,7 @@ pub struct Helper {
 pub(crate) struct CrossThreadRing {
     pub from: usize,
     pub to: usize,
+    /// Shows whether values were written to the ring.
     pub arrivals: Arrivals,
 }
 
@@ -34,6 +37,7 @@ impl Spread {
         self.cross(self.placement.core_of(from), self.placement.core_of(to), arrivals);
     }
 
+    /// Notes a ring between two threads, given by their index in the shard, unless they are the same thread.
     pub fn cross(&mut self, from: usize, to: usize, arrivals: Arrivals) {
         self.crossings.extend((from != to).then_some(CrossThreadRing { from, to, arrivals }));
     }

@@ -57,7 +57,8 @@ impl fmt::Display for Crashes {
 
 #[derive(Default)]
 struct Shard {
-    /// The running entry, or slot 0. A torn read differs from the next one, so it is never recorded.
+    /// This and `slot` identify the running entry; slot 0 means none. The two are not read atomically, but a
+    /// mixed pair differs from the next sample, so it is never recorded.
     group: AtomicU32,
     slot: AtomicU64,
     /// What earlier processes have recorded.
@@ -76,10 +77,13 @@ impl Shard {
 /// What the sampling thread knows of a shard.
 #[derive(Default)]
 struct Samples {
+    /// The entry that was running at the previous sample.
     last: Option<Crashes>,
+    /// In how many further samples it has been running.
     repeats: u32,
     /// `Shard::earlier`, until the group has moved past that entry.
     pending: Option<Crashes>,
+    /// The shard's current row in the file.
     written: Option<Crashes>,
 }
 
@@ -149,6 +153,8 @@ impl Tracker {
         }
     }
 
+    /// Takes one sample of a shard. It records an entry that was also running at the previous sample, warns
+    /// of a stuck one, and forgets an earlier crash once its entry has been applied.
     fn sample(&self, shard: u8, samples: &mut Samples, directory: &Directory, events: &EventSink) {
         let running = self.shards[usize::from(shard)].running();
         let slow = std::mem::replace(&mut samples.last, running).filter(|last| Some(*last) == running);

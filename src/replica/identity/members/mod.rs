@@ -1,7 +1,8 @@
-//! The members with which a node starts: those that its configuration lists, or those in the charter file of a node that joins later.
+//! The members with which a node starts: those that its configuration lists or, for a node that joins later,
+//! those in its *charter file*, which holds a chain of epoch certificates.
 //!
-//! For changes by joint consensus, [`plan`] has the steps, `approval` the operator's signature, and [`stored`] the file in which a
-//! node keeps the result. [`quorate_control::members`] carries a change out.
+//! For changes by joint consensus, [`plan`] has the steps, `approval` the operator's signature, and
+//! [`stored`] the file in which a node keeps the result. [`quorate_control::members`] carries a change out.
 
 pub mod approval;
 pub mod plan;
@@ -151,8 +152,9 @@ fn start_certificate(config: &Resolved, path: &Path) -> Result<EpochCertificate,
     let id = config.member_id();
     let written = if fs::exists(path) { read_certificates(path)?.pop() } else { None };
     let start = written.unwrap_or_else(|| first(config));
-    // In an older membership, the node would mistake itself for an earlier holder of its position. The file
-    // comes from the running cluster.
+    // An id of a later generation reuses the position of a removed node. Starting from the initial
+    // membership, it would mistake itself for that node. So it needs the file, which comes from the running
+    // cluster.
     let knows_position = id.generation() == 0 || fs::exists(path);
     match plan::is_member(id, &start.membership) || (start.membership.is_free(id) && knows_position) {
         true => Ok(start),
@@ -267,7 +269,8 @@ pub fn current_membership(
 ) -> CurrentMembership {
     let settings =
         sizes.protocol_settings(config).of_class(config.group.protocol, config.cluster.initial_level);
-    // Since release 0.1.0, `/members` reports a schedule even for a protocol without checkpoints.
+    // `/members` always reports a checkpoint schedule. For a protocol without checkpoints, it is that of the
+    // first protocol that has one.
     let mut protocols = std::iter::once(config.group.protocol).chain(ProtocolKind::ALL);
     let schedule = protocols.find_map(|protocol| protocol.checkpoints(&settings)).unwrap_or_default();
     let current = CurrentMembership::new(

@@ -10,7 +10,8 @@ use quorate_core::wire::members::{MemberRole, Membership, ReconfigRequest};
 /// An operator's leadership transfer in progress.
 pub(super) struct Transfer {
     to: Option<NodeId>,
-    /// Without a target, the members to ask in turn if the protocol's choice declines, as a drained node does.
+    /// If the operator named no target, the members to try one after another in case the protocol's choice
+    /// declines, as a drained node does.
     fallbacks: NodeSet,
     answer: Verdict,
 }

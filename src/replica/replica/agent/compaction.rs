@@ -1,4 +1,8 @@
-//! Drives a shard's part of a compaction (`groups::compaction`).
+//! Drives a shard's part of a compaction, which erases deleted data from the node's files
+//! (`groups::compaction`).
+//!
+//! Once per *period* of the monitor, it sends each unfinished group *markers*: entries without commands that
+//! make the store *purge* remains of deleted data or take a snapshot, or that only pad the log.
 
 use super::ReplicaAgent;
 use crate::groups::Group;
@@ -18,14 +22,15 @@ fn log_of(group: &Group) -> GroupId {
     tagged(group.id, group.class.era.number)
 }
 
-/// The markers that bring the group to its next snapshot.
+/// The kind and number of the markers that bring the group to its next snapshot.
 pub(super) fn toward_snapshot(group: &Group) -> (Marker, u64) {
     let every =
         group.class.protocol.checkpoints(&group.protocol_settings()).map_or(1, |it| it.checkpoint_every);
     (Marker::Snapshot, (every - group.store.applied.get() % every).min(GROUP_MARKERS_MAX))
 }
 
-/// The markers that purge a group, or that precede the value check of a group's only replica.
+/// The kind and number of the markers that purge a group. A group's only replica (`is_alone`) gets padding
+/// instead, until its values have been checked for damage.
 fn toward_purge(steps: &Steps, number: u64, is_alone: bool) -> (Marker, u64) {
     let is_begun = steps.begun.get() == number;
     if is_alone && is_begun && steps.has_pages.get() != 0 {
@@ -39,6 +44,8 @@ fn toward_purge(steps: &Steps, number: u64, is_alone: bool) -> (Marker, u64) {
 }
 
 impl ReplicaAgent {
+    /// Does one period's work: lets the log erase its files once all groups are purged, sends markers to the
+    /// unfinished groups in rotation, and marks the shard as done when nothing is left.
     pub(super) fn compact(&mut self, now: Instant) {
         let hosting = &mut self.hosting;
         let compaction = hosting.directory.compaction();
@@ -51,7 +58,7 @@ impl ReplicaAgent {
         if std::mem::replace(&mut hosting.compaction, number) != number {
             groups.iter().for_each(|group| group.usage.compaction.first_marker.set(self.shard.next_marker()));
         }
-        // A witness has only a log.
+        // A witness has only a log, so it has nothing to purge or to save.
         let mut witnessed = SortedSet::new();
         for group in
             groups.iter().filter(|it| self.shard.replica(it.id).is_some_and(|it| it.engine.is_witness()))

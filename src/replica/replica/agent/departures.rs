@@ -1,4 +1,5 @@
-//! The replica agent's part when an eventual replica hands over its writes after its removal (`protocol::eventual::former`).
+//! The replica agent's part when a replica of an eventually consistent group is removed, and must first hand
+//! over the writes that only it has (`protocol::eventual::former`).
 
 use super::ReplicaAgent;
 use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Stamp};
@@ -6,7 +7,7 @@ use quorate_core::wire::crdt::Packet;
 use quorate_core::wire::hop::Opened;
 
 impl ReplicaAgent {
-    /// Begins the handovers for which the directory withholds a catalog.
+    /// Begins the handovers for which the directory delays a new catalog.
     pub(super) fn follow_departures(&mut self, now: Instant) {
         let groups = self.hosting.groups.clone();
         for (group, hosts) in groups.withheld.iter().flat_map(|next| groups.departures(next)) {
@@ -18,7 +19,8 @@ impl ReplicaAgent {
 
     fn depart(&mut self, now: Instant, group: GroupId, recipients: NodeSet) {
         self.start_replica(now, group);
-        // A damaged replica waits for a repair of its files, which the remaining hosts no longer provide.
+        // A damaged replica would wait for a repair of its files, which the remaining hosts no longer
+        // provide. So its handover counts as done.
         let is_damaged = self.shard.replica(group).is_some_and(|replica| replica.is_suspended);
         if is_damaged {
             self.hosting.directory.note_handover(group);

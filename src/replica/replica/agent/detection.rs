@@ -22,7 +22,8 @@ impl Probing {
 
     pub fn count_fault(&mut self, peer: NodeId, kind: &FaultKind) {
         use FaultKind::{NotMember, OtherProtocol, StampAhead, StateDiverges};
-        // A correct peer causes these while members change, or when the fault is this node's own clock or state.
+        // These do not count: a correct peer causes them while members change, or when the fault is this
+        // node's own clock or state.
         if !matches!(kind, NotMember | OtherProtocol | StampAhead { .. } | StateDiverges { .. }) {
             self.sensor.count_violation(peer.0);
         }

@@ -1,5 +1,9 @@
 //! Keeps the shard's groups in sync with the directory: starts and drops replicas, logs each catalog, and
 //! exchanges catalogs with peers.
+//!
+//! A *period* is the monitor's interval of one second. A *ticket* is the sequence number of a log write. An
+//! *era* is the time in which a group runs one protocol. For a group without a usable replica here, the node
+//! uses a *client* of that group (`remotes`).
 
 use super::moving::Transitions;
 use super::native_clients::Versions;
@@ -35,8 +39,8 @@ pub struct Logged {
     pub version: u64,
     /// Groups that were dropped or have moved away, and still have records or snapshots.
     pub leftovers: Vec<GroupId>,
-    /// For each group, the era of its core and of its state, unless both are in the first era and that has
-    /// not stopped.
+    /// For each group that has begun or finished a protocol switch, the era of its core and that of its
+    /// state.
     pub eras: Vec<(GroupId, u32, EraState)>,
     /// The records that an interrupted switch has yet to log: the first records of new eras, then the drops
     /// of old ones.
@@ -46,6 +50,7 @@ pub struct Logged {
 /// The part of the replica agent that follows the directory.
 pub(super) struct Hosting {
     pub directory: Directory,
+    /// The version of the directory that `groups` is from.
     seen: u64,
     pub groups: Arc<Groups>,
     pub shard: u8,
@@ -57,7 +62,8 @@ pub(super) struct Hosting {
     starting: SortedSet<GroupId>,
     /// Dropped groups whose snapshots are deleted once the ticket is durable.
     dropping: VecDeque<(Ticket, GroupId)>,
-    /// The groups in `Groups::retiring` whose drop is logged, and when the last deletion was requested.
+    /// The groups in `Groups::retiring`, whose replica must be deleted before a new one starts, once their
+    /// drop is logged. The time is that of the last request for a deletion.
     retired: (SortedSet<GroupId>, Instant),
     pub transitions: Transitions,
     pub remotes: Remotes,
@@ -67,16 +73,19 @@ pub(super) struct Hosting {
     pub native_clients: SortedMap<NodeId, (Versions, Instant)>,
     /// The peers that get the catalog again in the next period, because delivery is unreliable.
     resend: NodeSet,
+    /// How many catalogs each peer has sent in this period.
     received: SortedMap<NodeId, u8>,
     /// Whether the node has had more than one group since it started.
     pub is_shared: bool,
-    /// The next votes for a feature level go to the groups after this one.
+    /// The last group that got a vote for a feature level. The next period continues after it.
     pub last_voted: GroupId,
-    /// Like `last_voted`, for quota votes. `last_alarm_vote` is the same for memory alarms.
+    /// Like `last_voted`, for quota votes.
     pub last_quota_vote: GroupId,
+    /// Like `last_voted`, for reports that the node is short of memory or disk.
     pub last_alarm_vote: GroupId,
-    /// Like `last_voted`, for compaction markers. `compaction` is the number of that compaction.
+    /// Like `last_voted`, for the marker entries that request purges and snapshots.
     pub last_marked: GroupId,
+    /// The number of the last compaction that this shard has begun.
     pub compaction: u64,
 }
 
@@ -174,6 +183,9 @@ impl ReplicaAgent {
         count
     }
 
+    /// Adopts a new version of the directory, and returns whether there was one. It logs the catalog, drops
+    /// the replicas that are gone, updates the others, lists the new ones in `starting`, and passes the
+    /// catalog on.
     pub(super) fn follow_directory(&mut self, now: Instant) -> bool {
         let hosting = &mut self.hosting;
         let Some(groups) = hosting.directory.news(&mut hosting.seen) else { return false };
@@ -221,7 +233,8 @@ impl ReplicaAgent {
         }
         let is_new = hosting.groups.catalog.version != groups.catalog.version;
         if hosting.groups.catalog.sections.rotations != groups.catalog.sections.rotations {
-            // A membership signed by the new operator key may already be committed.
+            // Evaluate the membership again, because one that the new operator key has signed may already be
+            // committed.
             self.epoch = None;
         }
         hosting.groups = groups;
@@ -261,11 +274,13 @@ impl ReplicaAgent {
         hosting.groups.all.get(&id).filter(|group| group.shard == hosting.shard).cloned()
     }
 
-    /// Takes a message about a group other than group 1. Returns it, with the sender's id in that group, if it is for the local replica.
+    /// Takes a message about a group other than group 1. Returns it if it is for the local replica. A sender
+    /// that is not a member gets its client id as `from`.
     pub(super) fn admit(&mut self, now: Instant, mut opened: Opened) -> Option<Opened> {
         let (id, from) = (opened.group, opened.from);
         if self.shard.replica(id).is_none() && self.find(now, id).is_none_or(|group| !group.is_member) {
-            // The sender may have a newer catalog.
+            // This node has no replica, but the sender may have a newer catalog that says otherwise. Or the
+            // message is a reply for this node's client.
             self.refuse_batch(from, &opened);
             self.pass_to_client(now, &opened);
             return None;
@@ -309,7 +324,8 @@ impl ReplicaAgent {
             && group().is_some_and(|group| !level::is_served(group.store.level.get()))
     }
 
-    /// Tells the sender of a forwarded batch to try elsewhere. After silence it could not know that the batch was not appended.
+    /// Tells the sender of a forwarded batch to try elsewhere. Without a refusal, it could not know that the
+    /// batch was not appended.
     pub(super) fn refuse_batch(&mut self, sender: NodeId, opened: &Opened) {
         if let Message::Forward(forward::Message::Batch { batch, attempt }) = &opened.message
             && batch.origin.node == client_id(sender)

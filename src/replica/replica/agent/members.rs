@@ -31,6 +31,7 @@ pub(super) struct Following {
     removed: Vec<(Member, Instant)>,
     /// The peers that get the membership again in the next period, because delivery is unreliable.
     resend: NodeSet,
+    /// How many memberships each peer has sent in this period.
     received: SortedMap<NodeId, u8>,
     /// Whether this node is a witness. Every shard keeps it up to date.
     pub is_witness: bool,
@@ -85,6 +86,8 @@ impl ReplicaAgent {
         self.send_notice(&current.membership, self.linked);
     }
 
+    /// Publishes `current` with its *guests*: the nodes that are not members but may be connected, because
+    /// they are joining or were just removed.
     fn publish_membership(&mut self, mut current: CurrentMembership) {
         if self.has_learners() {
             let Following { appended, removed, .. } = &self.following;
@@ -166,8 +169,8 @@ impl ReplicaAgent {
             self.following.removed.retain(|(_, until)| now < *until);
             self.publish_membership((*current).clone());
         }
-        // Try to promote staged learners. The core refuses unless it accepts changes and the learner has
-        // caught up.
+        // Try to promote the learners that are marked to become voters (`staged`). The core refuses unless it
+        // accepts changes and the learner has caught up.
         for node in current.membership.staged.iter() {
             let step = plan::next_step(&Goal::Promote(current.membership.id_at(node)), &current.membership);
             if let Ok(Step::Submit(_, next)) = step {

@@ -142,7 +142,7 @@ fn report_group<E: ProtocolExt>(to: &mut dyn Report, group: GroupId, replica: &G
         let behind = standing.last.0.saturating_sub(follower.matched.0) as f64;
         to.gauge("quorate_follower_behind", "Slots that a follower is not known to hold.", labels, behind);
     }
-    // The latencies of the other groups are summed per shard.
+    // Only group 1 reports its own latencies. Those of the other groups are summed per shard.
     if is_first {
         Stage::Replicate.report(("group", &group), replica.trips(), to);
         Stage::Quorum.report(("group", &group), &replica.quorum, to);

@@ -13,7 +13,9 @@ impl ReplicaAgent {
         self.shard.clock_ceiling = self.monitor.ceiling(now);
     }
 
-    /// Does what is due once a period, and compares clocks when a link has come up. Returns how much was done.
+    /// Runs the periodic tasks once a second: reports to peers, votes, and reviews of memory, disk and
+    /// compaction. It also compares clocks whenever a link has changed (`is_relinked`). Returns 1 if the
+    /// periodic tasks ran.
     pub(super) fn monitor(&mut self, now: Instant, wall: Stamp, is_relinked: bool) -> usize {
         let monitor = &mut self.monitor;
         let is_due = monitor.tick(now);

@@ -1,11 +1,14 @@
 //! The replica agent's part in moving groups between nodes.
 //!
-//! - It takes each group one step towards the target of its placement when the operator asks ([`MoveRequest`]).
-//! - It chooses whether this node's batches go through its replica or through a client ([`Path`]). A node is a client while it joins and
-//!   while it leaves, so no batch waits for a replica that is behind or is about to be removed.
+//! - It takes each group one step towards the target of its placement when the operator asks
+//!   ([`MoveRequest`]).
+//! - It chooses whether this node's batches go through its replica or through a *client*, which forwards them
+//!   to the members ([`Path`]). A node is a client while it joins and while it leaves, so no batch waits for
+//!   a replica that is behind or is about to be removed.
 //!
-//! When a node switches between its client and its replica, new batches wait until the old path has answered all of its own, which
-//! preserves their order. A PBFT class lists every node as a client, members too.
+//! When a node switches between its client and its replica, new batches wait until the old path has answered
+//! all of its own, which preserves their order. So that a member can act as a client, a PBFT class lists
+//! every node as a client.
 
 use super::ReplicaAgent;
 use crate::groups::{Group, Groups};
@@ -112,7 +115,8 @@ impl ReplicaAgent {
         };
         match &opened.message {
             Message::Forward(message @ (forward::Message::Replied(_) | forward::Message::Refused { .. })) => {
-                // The replica may still wait for other members to confirm its replies.
+                // A reply also goes to the replica, which may still wait for other members to confirm its own
+                // replies. Only a refusal is for the client alone.
                 let is_own = !remote.is_idle() && matches!(message, forward::Message::Refused { .. });
                 remote.receive(now, opened.from, message.clone());
                 is_own
@@ -212,7 +216,8 @@ fn can_serve<E: ProtocolExt>(group: &Group, replica: &GroupReplica<E>) -> bool {
         _ if replica.capabilities.is_eventual() => replica.engine.service() == Service::Local,
         Some(MemberRole::Witness) => false,
         Some(_) if group.is_settled_member() => true,
-        // A client cannot reach the replica on its own node, so a leader always serves.
+        // A joining replica serves once it has the state of its first epoch. A leader always serves, because
+        // a client cannot reach the replica on its own node.
         Some(_) => {
             let has_joined = replica.engine.membership().is_some_and(|(membership, base)| {
                 let is_listed = membership.nodes().contains(me.position());

@@ -8,6 +8,7 @@ use quorate_core::wire::forward::Message;
 use quorate_core::wire::hop::Outgoing;
 use std::time::Duration;
 
+/// How often a native client asks.
 pub const ASK_EVERY: Duration = Duration::from_millis(500);
 
 /// The versions that the sender knows. Clients and nodes exchange this as the body of a `Message::Catalog`. A
@@ -41,7 +42,8 @@ impl ReplicaAgent {
             return;
         }
         let (catalog, level) = (hosting.groups.catalog.version, hosting.groups.first().store.level.get());
-        // Otherwise the client follows epoch certificates.
+        // Only memberships that change by joint consensus are sent. Otherwise the client follows epoch
+        // certificates.
         let epoch = if has_learners { current.membership.epoch } else { 0 };
         let own = Versions { catalog, epoch, level };
         hosting.native_clients.insert(to, (own, asked_at));

@@ -1,4 +1,5 @@
-//! Moves the effects of a turn to the rings.
+//! Moves the output of a *turn*, one pass of the replica agent, to the rings of the other agents. A *keep* is
+//! a request to the snapshot manager.
 
 // A full ring gives the value back, and boxing it would allocate.
 #![allow(clippy::result_large_err)]
@@ -44,14 +45,16 @@ impl ReplicaAgent {
         if !self.effects.faults.is_empty() {
             self.relay_divergence();
         }
-        // This must happen before the store can answer the degraded reads.
+        // Count the reads that have fallen back to a stale answer before the store can answer them, so that
+        // `CLIENT STALENESS` sees the count.
         while let Some(group) = self.shard.read_policy.degraded.pop_first() {
             self.progress.get(&group).into_iter().for_each(|progress| _ = progress.status.degraded.add(1));
         }
         let ReplicaAgent { effects, waiting, ports, selections, probes, shard, .. } = self;
         let records = effects.records.drain(..).map(|(ticket, record)| {
             let mut stored = record.store(ticket);
-            // A drop record already names the log of its era.
+            // The log keeps each era (protocol) of a group under its own id. A drop record already has that
+            // id.
             if stored.kind != RecordKind::Drop {
                 stored.group = shard.log_id(stored.group);
             }
@@ -71,7 +74,8 @@ impl ReplicaAgent {
             _ => true,
         });
         if shard.pauses.is_imminent {
-            // The store gets these entries in the next turn, after the messages have been sent.
+            // Applying these entries will block the thread for long. The store gets them in the next turn,
+            // after the messages have been sent.
             waiting.decided.extend(decided);
         } else {
             pass(decided, &mut waiting.decided, |decided| ports.decided.push(decided));
@@ -154,7 +158,7 @@ impl ReplicaAgent {
         for fault in self.effects.faults.drain(..) {
             let fault = Fault { peer: sender_of(fault.group, fault.peer), ..fault };
             match (&fault.kind, self.observed.peers.iter().find(|(peer, _)| *peer == fault.peer)) {
-                // The other groups still need the link.
+                // Block the peer only in this group, because the other groups still need the link.
                 (FaultKind::Floods { until }, _) if is_shared && !is_client(fault.peer) => {
                     self.blocked_peers.insert((fault.group, fault.peer), *until);
                 }

@@ -23,12 +23,14 @@ pub(super) struct Progress {
     pub status: ReplicaStatus,
     pub handover: Handover,
     pub tuning: Option<Arc<Tuning>>,
-    /// The store's counters; see [`ObservedState`].
+    /// This and the next three are the store's counters: its last applied slot, its logical bytes, its next
+    /// expiry, and the sequence number of this node's last applied batch.
     applied: SharedCounter,
     memory: SharedCounter,
     due: SharedCounter,
     settled: SharedCounter,
-    /// The packets that the store has produced for the core, if the group is eventual.
+    /// The updates for the other replicas that the store has produced for the core to send, if the group is
+    /// eventually consistent.
     packets: Option<Packets>,
     replication: Option<Arc<Mutex<Replication>>>,
     /// The last applied slot that the core knows of.
@@ -61,7 +63,7 @@ impl Progress {
             ..Progress::new(status.clone(), counters, last)
         }
     }
-    /// Resets the progress for the core of a new era, which must be informed of the store's state again.
+    /// Resets the progress for the core of a new protocol, which must be informed of the store's state again.
     pub fn restart(&mut self) {
         (self.applied_seen, self.observer, self.installing) = (Slot::ZERO, Observer::default(), None);
     }
@@ -168,8 +170,8 @@ impl ReplicaAgent {
         };
         let standing = invariants::with_canaries(replica.engine.standing(), self.shard.origin().node);
         let (status, is_changing) = (&progress.status, || replica.engine.is_transferring());
-        // Terms restart in each era, and replicas compare the leaders of equal terms, so the era is added to
-        // the term.
+        // Terms restart with each protocol switch, and replicas compare the leaders of equal terms. So the
+        // number of switches (the era) is added to the term.
         let term = standing.term.wrapping_add(u64::from(replica.era.number) << 48);
         if let Some(report) =
             progress.observer.observe(&ConsensusStatus { term, ..standing }, is_changing, &status.leaders)

@@ -1,5 +1,6 @@
-//! Votes in each group's log for the memory quota that the catalog gives it (`machine::quota`), and on whether the node is out of memory or disk space
-//! (`machine::memory_alarm`).
+//! Votes in each group's log for the memory quota that the catalog gives it (`machine::quota`), and raises or
+//! clears this node's *alarm* there, which says that it is out of memory or disk space
+//! (`machine::memory_alarm`). Both run once per period of the monitor, for a limited number of groups.
 
 use super::ReplicaAgent;
 use super::levels::VOTES_PER_PERIOD;

@@ -1,5 +1,6 @@
 //! A shard's part in keeping a reserve of disk space (`groups::disk`). A disk is *short* while less than the
-//! reserve is free.
+//! reserve is free. The shard frees log space by snapshots, which it requests with *markers*, entries without
+//! commands.
 
 use super::ReplicaAgent;
 use super::compaction::{GROUP_MARKERS_MAX, MARKERS_MAX, toward_snapshot};
@@ -10,8 +11,8 @@ use quorate_core::base::{Instant, Slot, Stamp};
 /// take space in the log too.
 const ENTRIES_MAX: u64 = 128;
 
-/// Whether a group without new commands keeps entries that a snapshot would free. Some protocols keep entries
-/// for lagging members.
+/// Whether a snapshot would free log entries of a group that has no new commands. That includes the entries
+/// that a crash-tolerant protocol keeps for lagging members, unless they have been trimmed already.
 fn holds_log(group: &Group) -> bool {
     let applied = group.store.applied.get();
     let may_trail = 0 < applied && !group.class.protocol.capabilities().is_byzantine();
@@ -45,7 +46,8 @@ impl ReplicaAgent {
         let (groups, storage) = (&hosting.groups, hosting.directory.storage());
         self.disk_news.0 = storage.disk.news.clone();
         for group in groups.hosted(hosting.shard) {
-            // Its own alarm may still wait behind entries that it cannot take.
+            // Count this node directly. Its own report may not be applied yet, because it is behind entries
+            // for which the disk has no space.
             let own = storage.disk.is_short().then_some(hosting.directory.config().node.id);
             let short = group.usage.short_members().or(own.into_iter().collect());
             self.shard.set_short_members(group.id, short, self.linked);

@@ -4,20 +4,22 @@
 //! 1. The members vote for the next era in the group's log. The vote that completes a majority stops the log
 //!    at its *stop slot* (`machine::era`).
 //! 2. Each replica makes sure that it would reach the stopped state again after a restart, and reports that.
-//! 3. The members agree that a quorum has done so (`replica::switch`).
-//! 4. A replica with the stopped state saves it as the first snapshot of the new era, and starts the new core
-//!    from it. Any other replica starts the new core without a state, and gets one by that protocol's state
-//!    transfer.
+//! 3. The members agree that a quorum has done so. For that they exchange their *stages*: open, stopped,
+//!    ready and entered (`replica::switch`). A replica may then *leave* the old era.
+//! 4. A replica with the stopped state saves it as the first snapshot of the new era, at that era's *base*
+//!    slot, and starts the new core from it. Any other replica starts the new core without a state, and gets
+//!    one by that protocol's state transfer.
 //!
-//! If the new era has different members, the old ones take steps 1 to 3. A member that leaves runs the old
-//! core until the move has ended, and one that joins begins at step 4.
+//! If the new era has different members, the old ones take steps 1 to 3. A member that is not in the new era
+//! runs the old core until the switch has ended, and one that joins begins at step 4.
 //!
-//! Messages and log records carry their era in the group id, so no core sees those of another era.
+//! Messages and log records carry their era in the group id, so no core sees those of another era. A *ticket*
+//! is the sequence number of a log write.
 //!
 //! Each risk is followed by its defence:
 //!
 //! - A batch is lost or applied twice. Sessions are part of the state. An entry after the stop slot does not
-//!   advance its session, and the origin submits it again to the new core.
+//!   advance its session, and its sender submits it again to the new core.
 //! - A message or log record of one protocol reaches the other. Both carry the era in the top 8 bits of the
 //!   group id. Early messages of the next era wait in a bounded buffer.
 //! - A signature of an earlier era is replayed. Each era begins a new epoch.
@@ -54,7 +56,8 @@ const ACTIVE_MAX: usize = 4;
 const REPORT_EVERY: Duration = Duration::from_millis(100);
 const VOTE_EVERY: Duration = Duration::from_millis(500);
 const SNAPSHOT_EVERY: Duration = Duration::from_secs(5);
-/// How long a replica that may leave still tries to reach the stop slot.
+/// How long a replica that may leave the old era still tries to reach the stop slot, so that it need not
+/// start without a state.
 const STOP_WAIT: Duration = Duration::from_millis(100);
 /// The most messages of upcoming eras that a shard buffers. `EARLY_BYTES_MAX` limits their bytes.
 const EARLY_MAX: usize = 1024;
@@ -68,6 +71,7 @@ pub(super) struct Switches {
     /// Whether the directory has changed since the last turn.
     has_news: bool,
     active: SortedMap<GroupId, Switch>,
+    /// The switches that wait until fewer than `ACTIVE_MAX` are active.
     queued: SortedSet<GroupId>,
     /// Messages for the next era of their groups, oldest first, each with its size.
     early: VecDeque<(Opened, usize)>,
@@ -91,7 +95,7 @@ struct Switch {
     ready: Option<Ticket>,
     /// When the replica took its first step.
     begun: Option<Instant>,
-    /// Since when the replica may leave.
+    /// Since when the replica may leave the old era.
     free_since: Option<Instant>,
     /// When the next wait ends, either the agreement's grace period or `STOP_WAIT`.
     expiry: Option<Instant>,
@@ -126,6 +130,7 @@ impl Switches {
         }
     }
 
+    /// Buffers a message of the next era, and drops the oldest ones beyond the limits.
     fn hold(&mut self, opened: Opened) {
         let mut bytes = codec::headers_bound(&opened.message);
         codec::for_each_body(&opened.message, |body| bytes += body.len());
@@ -135,6 +140,7 @@ impl Switches {
             self.early_bytes -= self.early.pop_front().map_or(0, |(_, bytes)| bytes);
         }
     }
+    /// Takes the buffered messages with this group id and era tag.
     fn release(&mut self, tagged: GroupId) -> Vec<Opened> {
         let (released, kept) = self.early.drain(..).partition(|(opened, _)| opened.group == tagged);
         self.early = kept;
@@ -178,7 +184,8 @@ impl Switch {
     fn has_ended(&self) -> bool {
         !self.next.class.is_switching()
     }
-    /// The record that removes the marker of readiness, if there is one.
+    /// A replica logs that it is ready by creating an empty log under a special group id (`ready_marker`).
+    /// This returns the record that drops that log, if it exists.
     fn unmark(&self) -> Option<Record> {
         self.ready.map(|_| Record::Drop { group: ready_marker(self.next.id, self.era()) })
     }
@@ -246,7 +253,8 @@ impl ReplicaAgent {
         }
     }
 
-    /// A node that leaves is a client of the next era, while its replica stays in the previous one.
+    /// The era for a batch that this node sends as a client, if it is not a member of the next era. Such a
+    /// node is a client of the next era, while its replica stays in the previous one.
     fn era_of_leaving_client(&self, sent: &Outgoing) -> Option<u32> {
         let Message::Forward(forward::Message::Batch { batch, .. }) = &sent.message else { return None };
         if batch.origin.node != client_position(self.shard.origin().node) {
@@ -333,7 +341,8 @@ impl ReplicaAgent {
         let mut count = 0;
         for id in self.switches.active.keys().copied().collect::<Vec<_>>() {
             let mut switch = self.switches.active.remove(&id).expect("it was just listed");
-            // Never do both in one turn, because the old core's output must be sent with the old era tag.
+            // Never advance a switch and enter the new era in the same turn, because the old core's output
+            // must be sent with the old era tag.
             match self.start_of_era(now, &switch) {
                 Some(start) => {
                     self.enter_era(now, wall, &switch, start);
@@ -348,7 +357,9 @@ impl ReplicaAgent {
         count
     }
 
-    /// Returns whether it has done anything.
+    /// Takes the due steps of one switch: votes, makes the stop durable, reports the stage, and asks the
+    /// store for the new era's first snapshot once the replica may leave. Returns whether it has done
+    /// anything.
     fn advance_switch(&mut self, now: Instant, switch: &mut Switch) -> bool {
         let (id, me, stop_slot) = (switch.next.id, self.shard.origin().node, switch.stop_slot());
         let is_draining = stop_slot.is_none() && self.is_leaver_draining(now, switch);
@@ -385,7 +396,8 @@ impl ReplicaAgent {
             self.effects.outgoing.extend(report(id, switch.era(), stage, others));
             has_acted = true;
         }
-        // A restart must find the era of each snapshot and record in the catalog.
+        // Do not leave before the catalog is durable, because a restart must find the era of each snapshot
+        // and record in it.
         let is_logged = self.hosting.is_catalog_durable();
         if is_logged && !switch.next.leaves_with_era() && (switch.has_ended() || switch.agreement.may_leave())
         {
@@ -436,7 +448,8 @@ impl ReplicaAgent {
         false
     }
 
-    /// `Some` once the new core can start: from the snapshot at the base of its era, or without a state.
+    /// `Some` once the new core can start. The inner value is the snapshot at the base of its era with its
+    /// digest, or `None` to start without a state.
     fn start_of_era(&self, now: Instant, switch: &Switch) -> Option<Option<(Start, Digest)>> {
         let (next, free_since) = (&switch.next, switch.free_since?);
         if let Some(base) = switch.base {

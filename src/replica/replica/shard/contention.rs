@@ -1,7 +1,9 @@
-//! Announces commits to followers immediately while the transactions of several nodes use a partition.
+//! Announces commits to followers immediately while several nodes run transactions across partitions in the
+//! same group.
 //!
-//! A coordinator learns from its node's replica that its locks are free. Usually only the origin of an entry
-//! hears of its commit immediately, so a waiting coordinator would stall until the next heartbeat.
+//! Each node's *coordinator*, which runs such transactions, learns from the node's replica that the locks it
+//! waits for are free. Usually only the node that submitted an entry hears of its commit immediately, so a
+//! waiting coordinator would stall until the next heartbeat.
 
 use crate::replica::group::GroupReplica;
 use quorate_consensus::{Outbox, ProtocolExt};
@@ -9,12 +11,14 @@ use quorate_core::base::{Instant, NodeId};
 use quorate_resp::coordination::OPCODE;
 use std::time::Duration;
 
-/// A waiting coordinator renews its request within this time, unless rounds take so long that a heartbeat comes first.
+/// Commits are announced for this long after entries of two different nodes have alternated. A waiting
+/// coordinator repeats its request within this time, unless consensus is so slow that a heartbeat comes
+/// first.
 const CONTENDED_FOR: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(in crate::replica) struct Contention {
-    /// The origin of the last message of a transaction.
+    /// The node that submitted the last entry of a transaction. Commits are announced until `until`.
     last: Option<NodeId>,
     until: Instant,
 }

@@ -23,7 +23,8 @@ impl<E: ProtocolExt> GroupReplica<E> {
         effects: &mut Effects,
     ) {
         let mut digests = output.digests.drain(..).peekable();
-        // Entries that do not follow the start of the era belong to no state.
+        // The store has no state of the core's era (its period under one protocol) yet, so it cannot apply
+        // these entries.
         if self.era.is_empty {
             output.commits.clear();
         }

@@ -33,7 +33,8 @@ impl<E: ProtocolExt> Shard<E> {
             engine.set_eligible(is_eligible);
         }
         self.touched.extend(self.replicas.keys());
-        // Where leadership rotates, the core has no notion of eligibility.
+        // A core in which leadership rotates, as in PBFT, ignores eligibility. Its leader gets an explicit
+        // transfer instead.
         let transfer =
             |core: &E| if core.heir().is_some() { Input::Transfer { to: None } } else { Input::Wake };
         self.step_all(now, |_, replica| {

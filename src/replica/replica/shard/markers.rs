@@ -1,5 +1,6 @@
 //! Sends *markers*: log entries without client commands, which drive a compaction or a snapshot, or advance
-//! log time for a read.
+//! log time for a read. A marker's kind is `Purge` (erase remains of deleted data), `Snapshot`, or `Padding`,
+//! which only takes up a slot. Markers are numbered, and sent in *windows* of a few at a time.
 
 use super::Shard;
 use crate::replica::group::GroupReplica;
@@ -61,8 +62,8 @@ impl Markers {
 }
 
 impl<E: ProtocolExt> GroupReplica<E> {
-    /// Dispatches the markers that are due. Like votes, they are sent as retries. They are dropped if there
-    /// is no node to send them to.
+    /// Dispatches the markers that are due. Like votes, they are marked as retries, so that a PBFT group
+    /// sends them to all replicas. They are dropped if there is no node to send them to.
     #[cold]
     pub(super) fn take_markers(&mut self, dispatches: &mut Vec<Dispatch>) {
         let Some(((first, numbers), to)) = self.markers.take().zip(self.proposer()) else {

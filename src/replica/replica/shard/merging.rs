@@ -1,4 +1,5 @@
-//! Gives the core of an eventual group its hosts, its removal and the time.
+//! Gives the core of an eventually consistent group the nodes that host it, the news of its own removal, and
+//! the time.
 
 use super::Shard;
 use crate::replica::group::GroupReplica;
@@ -20,7 +21,8 @@ impl<E: ProtocolExt> Shard<E> {
         }
     }
 
-    /// See `ProtocolExt::hand_over`.
+    /// Tells the core that its replica has been removed. It stops accepting writes, and offers those that it
+    /// has to `recipients`.
     pub(crate) fn hand_over(&mut self, group: GroupId, recipients: NodeSet) {
         if let Some(replica) = self.replicas.get_mut(&group) {
             replica.engine.hand_over(recipients);
@@ -28,7 +30,7 @@ impl<E: ProtocolExt> Shard<E> {
         }
     }
 
-    /// See `ProtocolExt::take_relayed`.
+    /// Returns the next packet of that handover for a node to which there is no direct link.
     pub(crate) fn take_relayed(&mut self, group: GroupId, to: NodeId) -> Option<Packet> {
         self.replicas.get_mut(&group)?.engine.take_relayed(to)
     }
@@ -36,7 +38,7 @@ impl<E: ProtocolExt> Shard<E> {
 
 impl<E: ProtocolExt> GroupReplica<E> {
     /// Gives the core the time. Log time keeps advancing while it is ahead of the corrected `clock`, unless
-    /// `ceiling` proves it wrong.
+    /// it is too far beyond `ceiling`, a time that a majority's clocks have not passed.
     pub(super) fn set_time(&mut self, now: Instant, clock: Stamp, ceiling: Option<Stamp>, out: &mut Outbox) {
         let bounds = ceiling.map(|ceiling| TimeBounds { earliest: clock, latest: clock.max(ceiling) });
         if bounds.is_some_and(|bounds| bounds.is_exceeded_by(self.time.timestamp(now, clock))) {

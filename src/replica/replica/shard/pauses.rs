@@ -39,7 +39,8 @@ pub(in crate::replica) struct Pauses {
     pub is_imminent: bool,
     /// Whether the store runs on a different thread from all agents that carry heartbeats and votes.
     pub is_store_apart: bool,
-    /// When the first pause of the current series ended. `first` is its length.
+    /// `since` is when the first pause of the current series ended, and `first` is its length. Timeouts are
+    /// postponed to `until`.
     since: Instant,
     first: Duration,
     until: Instant,
@@ -53,7 +54,8 @@ impl<E: ProtocolExt> Shard<E> {
     /// Extends the timeouts after the thread was busy for `pause`. Timeouts were last checked at `checked`.
     pub(crate) fn resume(&mut self, now: Instant, pause: Duration, checked: Instant) {
         let Pauses { since, first, until, .. } = &mut self.pauses;
-        // Short pauses must not use up the allowance of a long one.
+        // Begin a new series if the last has ended, or if this pause is much longer than its first. Short
+        // pauses must not use up the `GRACE_MAX` of a long one.
         if *until <= checked || 2 * *first < pause {
             (*since, *first) = (now, pause);
         }
@@ -68,6 +70,8 @@ impl<E: ProtocolExt> Shard<E> {
 }
 
 impl<E: ProtocolExt> GroupReplica<E> {
+    /// While the store of a Byzantine-tolerant group applies nothing, postpones timeouts by as long as that
+    /// has lasted.
     pub(super) fn follow_store_pause(&mut self, now: Instant) {
         if !self.capabilities.is_byzantine() || self.engine.commit() <= self.applied {
             return;

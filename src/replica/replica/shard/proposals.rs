@@ -90,7 +90,7 @@ impl<E: ProtocolExt> Shard<E> {
         let is_low = self.is_low_on_space();
         let replica = self.replicas.get_mut(&group).ok_or(Refusal::NotLeader)?;
         if let Err(why) = replica.admit(&batch, self.log_space) {
-            // `set_short_members` decides for a disk that is only short.
+            // A disk that is only below its reserve is handled by `set_short_members` instead.
             if matches!(why, Refusal::DiskFull)
                 && self.log_space != SHORT_DISK_LOG_SPACE
                 && !replica.is_quorum_short()
@@ -137,7 +137,7 @@ impl<E: ProtocolExt> Shard<E> {
     ) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         if replica.rebroadcasts() {
-            replica.route.loosen(sequence);
+            replica.route.mark_may_be_appended(sequence);
         }
         if let Some((sequence, why)) = replica.route.refused(now, from, sequence, attempt, why) {
             self.answers.push((group, Answer::WriteFailed { sequence, why }));

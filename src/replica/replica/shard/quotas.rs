@@ -1,4 +1,5 @@
-//! The shard's part in changing a group's memory quota, and in its memory alarm.
+//! Sends this node's votes for a group's memory quota, and its *alarms*: reports that it is short of memory
+//! or disk space.
 
 use super::Shard;
 use crate::replica::group::GroupReplica;

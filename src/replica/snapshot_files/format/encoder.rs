@@ -1,4 +1,9 @@
-//! [`Encoder`]: turns the bytes of a snapshot into those of a packed file. It does no I/O.
+//! [`Encoder`]: turns the bytes of a snapshot into those of a *packed*, that is, compressed file. It does no I/O.
+//!
+//! A packed file is *full*, or a *delta* that copies unchanged ranges from the previous snapshot, its *base*.
+//! The bytes that a file stores itself are *literal*. A delta and its bases down to a full file are a
+//! *chain*. A snapshot *with stubs* refers to long values on disk instead of containing them. For such a
+//! snapshot the store itself writes only the changes, so all its bytes are literal.
 
 use super::fingerprints::{Fingerprint, Fingerprints, Search};
 use super::layout::{BLOCK_BYTES, Copied, Layout};
@@ -22,8 +27,9 @@ pub struct Baseline {
     checksum: Digest,
     /// The snapshot's length. For a snapshot with stubs, the length of the full file in its chain.
     bytes: u64,
-    /// The number of files in its chain. `literal_bytes` is the sum of their literal bytes.
+    /// The number of files in its chain.
     files: usize,
+    /// The sum of their literal bytes.
     literal_bytes: u64,
     /// `None` for a snapshot with stubs, because the store then knows what has changed.
     fingerprints: Option<Fingerprints>,
@@ -61,14 +67,17 @@ impl Baseline {
 pub struct Encoder {
     /// The first bytes, until the form is chosen.
     sample: Option<Vec<u8>>,
+    /// Cuts the snapshot into items: records, fields and bucket headers.
     splitter: Splitter,
     packer: Packer,
     /// `None` before the first bytes.
     uses_stubs: Option<bool>,
-    /// Whether the snapshot is a delta on a different snapshot than the given base.
+    /// Whether the store has written a delta on a snapshot other than the given base, so that the file would
+    /// be unusable.
     pub lacks_base: bool,
 }
 
+/// Writes each item as a copy from the base or as literal bytes.
 #[derive(Default)]
 struct Packer {
     base: Option<Rc<Baseline>>,
@@ -108,6 +117,8 @@ impl Encoder {
         }
     }
 
+    /// Learns from the first bytes whether the snapshot has stubs and which base it needs, and drops a base
+    /// that does not match.
     fn begin(&mut self, beginning: &[u8]) {
         let (wanted, base) = (base_of(beginning), &mut self.packer.base);
         let uses_stubs = *self.uses_stubs.insert(wanted.is_some() || uses_stubs(beginning));
@@ -132,7 +143,8 @@ impl Encoder {
         self.packer.output = output;
     }
 
-    /// Decides the form. With `is_whole`, the sample is the whole snapshot.
+    /// Decides between full and delta, by the share of the sample that has changed. With `is_whole`, the
+    /// sample is the whole snapshot.
     pub fn choose(&mut self, is_whole: bool) {
         let Some(sample) = self.sample.take() else { return };
         self.packer.base.take_if(|base| {
@@ -186,6 +198,7 @@ impl Encoder {
 }
 
 impl Packer {
+    /// Adds one item. `bucket` is `None` for bytes outside the buckets, which are always literal.
     fn piece(&mut self, bucket: Option<u32>, piece: &[u8]) {
         let from = bucket.and_then(|bucket| {
             let (fingerprint, at) = (Fingerprint::of(piece), self.layout.bytes + self.short.1.len() as u64);
@@ -201,6 +214,8 @@ impl Packer {
         }
     }
 
+    /// Adds an item that the base has at offset `from`: extends the last copy, begins a new one, or keeps the
+    /// item in `short`.
     fn unchanged(&mut self, from: u64, piece: &[u8]) {
         if self.short.0 + self.short.1.len() as u64 != from {
             self.flush_short_range();

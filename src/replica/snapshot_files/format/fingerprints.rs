@@ -1,6 +1,7 @@
 //! [`Fingerprints`]: a hash of each record of a snapshot, by which the next snapshot finds its unchanged records.
 //!
-//! Buckets would be too coarse. A million keys put 15 into each, so a change of 1 % of the keys touches 14 % of the buckets.
+//! A snapshot stores the records of each *bucket* of the hash table together. One hash per bucket would be
+//! too coarse. A million keys put 15 into each, so a change of 1 % of the keys touches 14 % of the buckets.
 
 use quorate_store::snapshot::pieces;
 use std::collections::HashMap;
@@ -70,7 +71,9 @@ impl Fingerprints {
 pub(super) struct Search {
     /// The bucket that is being searched.
     number: Option<u32>,
+    /// The indexes of that bucket's items in the older snapshot.
     pieces: std::ops::Range<usize>,
+    /// The bucket's offset in the older snapshot.
     at: u64,
     /// The index and offset of the item after the last match, which is the most likely to match next.
     next: (usize, u64),

@@ -1,4 +1,7 @@
-//! The bytes of a packed snapshot file. Little endian, no padding.
+//! The bytes of a *packed* (compressed) snapshot file. Little endian, no padding.
+//!
+//! A file may copy ranges from an earlier snapshot, its *base*. The bytes that it stores itself are
+//! *literal*.
 //!
 //! ```text
 //! header   magic 8 · group u32 · slot u64 · term u64 · stamp u64
@@ -9,8 +12,8 @@
 //!          · stored length of the table u64 · checksum: BLAKE3 of header, table and footer
 //! ```
 //!
-//! The snapshot consists of the literal bytes, with the copies inserted. The checksum covers the hashes of the blocks and the checksum of
-//! the base, so it identifies the whole chain.
+//! The snapshot consists of the literal bytes, with the copies inserted. The checksum covers the hashes of
+//! the blocks and the checksum of the base, so it identifies the file together with all its bases.
 
 use super::{ID_BYTES, id_of};
 use bytes::{Buf, BufMut};
@@ -28,6 +31,7 @@ pub(super) const BLOCK_BYTES: usize = 32 << 10;
 const BLOCK_ROW_BYTES: u64 = 4 + 16;
 const COPY_ROW_BYTES: u64 = 3 * 8;
 const FOOTER_BYTES: usize = 8 + 32 + 4 * 8 + 32;
+/// After this many incompressible blocks in a row, only one in this many is tried.
 const INCOMPRESSIBLE_RUN: usize = 8;
 /// No LZ4 block expands by more than this factor.
 const EXPANSION_MAX: u64 = 255;

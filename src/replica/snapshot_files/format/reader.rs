@@ -1,4 +1,9 @@
 //! [`Reader`]: reads a stored snapshot of any form, with blocking calls.
+//!
+//! A *plain* file holds the snapshot as it is, and a *packed* one holds it compressed. A packed file may be a
+//! *delta* on an older file, its *base*. The files of such a *chain* are its *layers*, newest first. A delta
+//! copies ranges from its base, unless the snapshot has *stubs*, which refer to long values on disk. Such a
+//! delta holds only the changed records, which the reader merges with those of its bases.
 
 use super::layout::{BLOCK_BYTES, Layout, MAGIC, damage};
 use super::{Baseline, ID_BYTES, STUB_CHAIN_FILES_MAX, id_of};
@@ -27,7 +32,7 @@ pub struct Reader {
     form: Form,
     /// The offset of the next sequential read.
     position: u64,
-    /// Set for a delta with stubs.
+    /// Merges the layers' records. Set for a delta with stubs.
     merge: Option<Box<Merge>>,
     /// The checksum of the snapshot's own file, if it is packed and uses stubs.
     checksum: Option<Digest>,
@@ -53,6 +58,7 @@ enum Form {
 struct Cache {
     /// Keyed by layer and block number.
     blocks: HashMap<(usize, usize), Vec<u8>>,
+    /// The keys of `blocks`, oldest first.
     order: VecDeque<(usize, usize)>,
 }
 

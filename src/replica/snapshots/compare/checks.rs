@@ -1,4 +1,4 @@
-//! [`Checks`]: the safety verifier's checks besides the state digests of `rounds`. It does no I/O and reads no clock.
+//! [`Checks`]: the safety verifier's checks that replicas agree on the leader of each term and on the committed entries, and that the commit index never falls. `rounds` compares the states. It does no I/O and reads no clock.
 //!
 //! Any disagreement is a violation. This replica is *fenced*, so that it serves no reads, only if a quorum
 //! contradicts it and no quorum agrees with it. In a Byzantine-tolerant group a quorum is f + 1 members and
@@ -40,8 +40,8 @@ pub(super) type Violation = (Check, String);
 #[derive(Default)]
 pub(super) struct Checks {
     participants: Option<Participants>,
-    /// Each replica's claims, including this one's, about who led a term. `logs` has the claims about the
-    /// entries up to a slot. Oldest first.
+    /// Each replica's claims, including this one's, about who led a term, as (claimant, term, leader). `logs`
+    /// has the claims about the entries up to a slot. Oldest first.
     leaders: Vec<(NodeId, u64, NodeId)>,
     logs: Vec<(NodeId, Slot, LogFingerprint)>,
     /// This replica's terms whose violation was already reported. `reported_slots` is the same for slots.
@@ -57,6 +57,7 @@ pub(super) struct Checks {
 #[derive(Default)]
 struct Decision {
     position: u64,
+    /// Whether that quorum contradicts this replica.
     is_wrong: bool,
 }
 
@@ -95,7 +96,7 @@ impl Checks {
     /// What this replica sends with its digest of `slot`.
     pub fn history(&self, slot: Slot) -> Option<History> {
         let me = self.participants?.me;
-        let (.., log) = *self.logs.iter().find(|(node, its, _)| (*node, *its) == (me, slot))?;
+        let (.., log) = *self.logs.iter().find(|(node, claimed, _)| (*node, *claimed) == (me, slot))?;
         let own = self.leaders.iter().filter(|(node, ..)| *node == me);
         Some(History { log, leaders: own.map(|(_, term, leader)| (*term, *leader)).collect() })
     }
@@ -110,7 +111,7 @@ impl Checks {
     pub fn claim(&mut self, from: NodeId, slot: Slot, history: History) -> Vec<Violation> {
         self.leaders.retain(|(node, ..)| *node != from);
         self.leaders.extend(history.leaders.into_iter().map(|(term, leader)| (from, term, leader)));
-        self.logs.retain(|(node, its, _)| (*node, *its) != (from, slot));
+        self.logs.retain(|(node, claimed, _)| (*node, *claimed) != (from, slot));
         let of_sender: Vec<usize> =
             (0..self.logs.len()).filter(|index| self.logs[*index].0 == from).collect();
         if FINGERPRINTS_MAX <= of_sender.len() {
@@ -121,7 +122,8 @@ impl Checks {
         [self.check_leaders(&participants), self.check_logs(&participants)].concat()
     }
 
-    /// Only the first fall is a violation until the fence is lifted.
+    /// Records that the commit index has fallen. Until the fence is lifted, only the first fall is a
+    /// violation.
     pub fn commit_fell(&mut self, from: Slot, to: Slot) -> Vec<Violation> {
         let is_first = self.fell_from.is_none();
         self.fell_from = self.fell_from.max(Some(from));
@@ -129,10 +131,11 @@ impl Checks {
         is_first.then(violation).into_iter().collect()
     }
 
-    /// The state at `slot` equals a quorum's.
+    /// Records that the state at `slot` equals a quorum's, and lifts the fences that this makes unnecessary.
     pub fn state_agreed(&mut self, slot: Slot) {
         self.fell_from.take_if(|from| *from <= slot);
-        // The wrong entries were either overwritten by a repair, or are two intervals old and had no effect
+        // Lift the fence of a log mismatch that precedes the range of the current fingerprint. The wrong
+        // entries were either overwritten by a repair, or are two comparison intervals old and had no effect
         // on the state.
         let after = self.history(slot).map(|history| history.log.after.0);
         if let Some(after) = after.filter(|after| self.log.position <= *after) {
@@ -143,8 +146,10 @@ impl Checks {
     fn check_leaders(&mut self, participants: &Participants) -> Vec<Violation> {
         let (mut violations, reported) = (Vec::new(), std::mem::take(&mut self.reported_terms));
         for (_, term, own) in self.leaders.iter().filter(|(node, ..)| *node == participants.me) {
-            let about =
-                self.leaders.iter().filter(|(node, its, _)| its == term && participants.all.contains(*node));
+            let about = self
+                .leaders
+                .iter()
+                .filter(|(node, claimed, _)| claimed == term && participants.all.contains(*node));
             let claims: Vec<_> = about.map(|(node, _, leader)| (*node, *leader)).collect();
             let others = self.leader.update(participants, *term, own, &claims);
             if !others.is_empty() && !reported.contains(term) {
@@ -162,8 +167,8 @@ impl Checks {
     fn check_logs(&mut self, participants: &Participants) -> Vec<Violation> {
         let (mut violations, reported) = (Vec::new(), std::mem::take(&mut self.reported_slots));
         for (_, slot, own) in self.logs.iter().filter(|(node, ..)| *node == participants.me) {
-            let is_comparable = |(node, its, log): &&(NodeId, Slot, LogFingerprint)| {
-                (its, log.after) == (slot, own.after) && participants.all.contains(*node)
+            let is_comparable = |(node, claimed, log): &&(NodeId, Slot, LogFingerprint)| {
+                (claimed, log.after) == (slot, own.after) && participants.all.contains(*node)
             };
             let claims: Vec<_> =
                 self.logs.iter().filter(is_comparable).map(|(node, _, log)| (*node, *log)).collect();

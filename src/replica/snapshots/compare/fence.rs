@@ -23,7 +23,9 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// A replica whose state on disk may be wrong.
 #[derive(Clone, Copy)]
 pub(super) struct Suspect {
+    /// The applied slot at the time of fencing. The marker file holds it.
     slot: Slot,
+    /// Whether the marker file has been written.
     is_stored: bool,
     /// The slot at which a quorum has confirmed the state in memory.
     confirmed: Option<Slot>,
@@ -58,8 +60,8 @@ impl Core {
         }
     }
 
-    /// Follows a change of [`Core::is_fenced`]. It blocks on the disk, so that a fence is durable before it
-    /// becomes visible.
+    /// Updates the marker file and `suspects` after a change of [`Core::is_fenced`]. It blocks on the disk,
+    /// so that a fence is durable before it becomes visible.
     pub(super) fn record_fence(&self, group: GroupId) {
         let mut suspects = self.comparisons.suspects.borrow_mut();
         if !self.is_fenced(group) {
@@ -80,7 +82,8 @@ impl Core {
     pub(super) async fn tend_fences(&self) {
         let (suspects, mut wanted) = (self.comparisons.suspects.borrow().clone(), Vec::new());
         for (group, mut suspect) in suspects {
-            // A repair replaces the snapshot of its own slot only where the store schedules them.
+            // A snapshot of the confirmed slot itself suffices only if the store, not the protocol, schedules
+            // the group's snapshots. Only then does a repair replace that snapshot.
             let (newest, schedules) = (self.newest_slot(group), self.schedules_snapshots(group));
             if suspect.confirmed.is_some_and(|slot| slot < newest || (slot == newest && schedules)) {
                 self.remove_fence(group);
@@ -96,6 +99,7 @@ impl Core {
         }
     }
 
+    /// Writes the marker file. Returns whether that has succeeded.
     fn store_fence(&self, group: GroupId, slot: Slot) -> bool {
         let written = Mark::Fence.write(&self.options.directory, group, slot);
         written.inspect_err(|error| self.disk_error(group, "storing a fence", error)).is_ok()

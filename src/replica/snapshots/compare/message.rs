@@ -1,4 +1,5 @@
-//! The messages between snapshot managers, as the body of `forward::Message::Compare`. Little endian, no padding.
+//! The messages with which the snapshot managers of different nodes compare and repair their replicas, as the
+//! body of `forward::Message::Compare`. Little endian, no padding.
 //!
 //! ```text
 //! 1 · slot u64 · digest 32 · flags u8 (1 wants reply, 2 is copy) · optionally: log after u64 · log sum u64 · (term u64 · leader u8)...
@@ -6,7 +7,7 @@
 //! 3 · request u64 · slot u64 · offset u64 · range numbers u32...
 //! 4 · request u64 · total u64 · bytes...
 //! ```
-//! `pull` has the tags 5 and 6, and `restore` 7 to 9.
+//! The modules `pull`, `bodies`, `restore` and `discard` use the tags from 5 on.
 
 use crate::groups::status::TERMS_MAX;
 use bytes::{Buf, BufMut, Bytes};
@@ -48,10 +49,11 @@ pub(super) enum Message {
     /// The sender's state after `slot`. With `wants_reply`, it lacks the receiver's digest of that slot.
     /// With `is_copy`, the state stems from a peer's snapshot and is not confirmed yet.
     Digest { slot: Slot, digest: Digest, wants_reply: bool, is_copy: bool, history: Option<History> },
-    /// The sender repairs its state at this rendezvous, and needs the receiver's digest there. From a source it needs an export too.
+    /// Asks for help with a repair. The sender needs the receiver's digest at the log time `at`. With
+    /// `is_source`, it also needs an *export*, a temporary snapshot of that state.
     Assist { at: Stamp, is_source: bool },
-    /// Requests a chunk of the export of `slot`: of its manifest if `ranges` is empty, or else of those
-    /// ranges.
+    /// Requests a chunk of the export of `slot`: of its manifest (the digests of its ranges) if `ranges` is
+    /// empty, or else of those ranges. A range is one bucket of the state.
     Fetch { request: u64, slot: Slot, offset: u64, ranges: Bytes },
     /// The requested chunk of a response of `total` bytes.
     Chunk { request: u64, total: u64, bytes: Bytes },

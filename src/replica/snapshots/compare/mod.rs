@@ -1,12 +1,15 @@
-//! The safety verifier: compares this node's replicas with their peers in the background, and fences and repairs those that differ from a
-//! quorum.
+//! The safety verifier: compares this node's replicas with their peers in the background. A replica that
+//! differs from a quorum is *fenced* (it serves no reads) and repaired.
 //!
-//! The store reports digests (`apply::compare`), and the replica agent relays messages. No protocol core takes part.
+//! The store reports digests (`apply::compare`), and the replica agent relays messages. No protocol core
+//! takes part. A *copy* is a replica that has installed a peer's snapshot which no comparison has confirmed
+//! yet, so it shares any error of that peer.
 //!
-//! - `rounds` exchanges digests and reaches a verdict. This file acts on it: it stops reads, alerts, and starts the repair.
+//! - `rounds` exchanges digests and reaches a verdict. This file acts on it: it stops reads, alerts, and
+//!   starts the repair.
 //! - `checks` compares the leaders and logs that travel with the digests.
 //! - `fence` keeps a fence across restarts.
-//! - `repair` fetches the differing ranges, and serves them to others.
+//! - `repair` fetches the differing ranges (buckets of the state), and serves them to others.
 //! - `message` has the encoding.
 
 mod checks;
@@ -44,6 +47,7 @@ pub(super) struct Comparisons {
     /// Invariant: the deadline of each of `groups` that has one.
     timers: RefCell<SortedSet<(Instant, GroupId)>>,
     repairs: Repairs,
+    /// The groups whose state on disk may be wrong.
     suspects: RefCell<SortedMap<GroupId, fence::Suspect>>,
 }
 
@@ -121,7 +125,8 @@ impl Core {
         self.tend_fences().await;
     }
 
-    /// A Byzantine-tolerant group installs only snapshots that a quorum has certified.
+    /// Whether the group can have copies. A Byzantine-tolerant group cannot, because it installs only
+    /// snapshots that a quorum has certified.
     fn tracks_copies(&self, group: GroupId) -> bool {
         self.group(group).is_some_and(|group| !group.class.protocol.capabilities().is_byzantine())
     }
@@ -172,6 +177,7 @@ impl Core {
         self.comparisons.groups.borrow().get(&group).map(Rounds::verdict).unwrap_or_default()
     }
 
+    /// The failed check, if any, for which the group's replica is fenced.
     fn fence(&self, group: GroupId) -> Option<Check> {
         self.comparisons.checks.borrow().get(&group)?.fence()
     }
@@ -193,6 +199,8 @@ impl Core {
         self.directory.as_ref().map_or(Duration::ZERO, |directory| directory.config().store.compare_interval)
     }
 
+    /// Who takes part in a comparison. `holders` are the members that have a state according to the store,
+    /// and default to the class's members.
     fn participants(&self, group: &Group, holders: Option<StateHolders>) -> Participants {
         let first = StateHolders {
             voters: group.class.members,
@@ -253,6 +261,7 @@ impl Core {
         self.emit(group, Event::ConsistencyViolation { check: check.name(), what });
     }
 
+    /// Gives the group's `Rounds` an input, updates its timer, and carries out the resulting effects.
     async fn step(self: &Rc<Self>, group: GroupId, input: impl FnOnce(&mut Rounds, &mut Turn)) {
         let mut turn = Turn { now: env::now(), interval: self.interval(), effects: Vec::new() };
         {

@@ -4,8 +4,9 @@
 //!    the source.
 //! 2. At the rendezvous all of them compute a digest. The replica and the source also *export* a temporary
 //!    snapshot, and the replica stops applying entries.
-//! 3. The replica fetches the source's manifest and the ranges that differ from its own export, and verifies
-//!    them against the quorum's digest.
+//! 3. The replica fetches the source's *manifest*, which has a digest for each *range* (bucket) of the state.
+//!    It then fetches the ranges that differ from its own export, and verifies them against the quorum's
+//!    digest.
 //! 4. The store loads the result and continues. It serves reads again once its new digest equals the
 //!    quorum's.
 //!
@@ -35,8 +36,8 @@ use std::time::{Duration, Instant};
 
 /// The most groups that are repaired at one time. Each has two states in memory at the end.
 const REPAIRS_MAX: u64 = 2;
-/// The pause after an attempt starts at this and doubles at most `PAUSE_DOUBLINGS_MAX` times. Peers assist
-/// one replica at most twice as often.
+/// The pause after an attempt starts at this and doubles at most `PAUSE_DOUBLINGS_MAX` times. A peer ignores
+/// a replica's requests for help for half of that pause.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_DOUBLINGS_MAX: u32 = 6;
 /// Peers forget a replica's attempts after this long without one.
@@ -56,9 +57,11 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 /// The repairs of a shard's groups, and its assistance in the repairs of other nodes.
 pub(super) struct Repairs {
     running: RefCell<SortedMap<GroupId, Rc<Inputs>>>,
+    /// One permit for each group that may be repaired at a time.
     turns: Semaphore,
+    /// The number of the next `Fetch` request.
     requests: Cell<u64>,
-    /// When a peer's repair was last assisted, and how many were before that.
+    /// For each peer, when its repair was last assisted, and how many earlier attempts were assisted.
     assisted: RefCell<SortedMap<(GroupId, NodeId), (Instant, u32)>>,
     /// The peers for which a chunk is being read.
     serving: RefCell<SortedSet<(GroupId, NodeId)>>,
@@ -90,10 +93,13 @@ impl Repairs {
 #[derive(Default)]
 struct Inputs {
     bell: Bell,
+    /// Set when the store has chosen the rendezvous: its log time, and who takes part.
     armed: Cell<Option<(Stamp, Participants)>>,
+    /// Set when the store has reached the rendezvous and stopped applying entries: the slot at which it did.
     paused: Cell<Option<Slot>>,
     /// The request that is outstanding, and its source.
     request: Cell<Option<(u64, NodeId)>>,
+    /// The response to `request`: its total length, and one chunk.
     chunk: Cell<Option<(u64, Bytes)>>,
 }
 
@@ -103,6 +109,7 @@ struct Attempt<'a> {
     group: GroupId,
     inputs: &'a Inputs,
     number: u32,
+    /// The time limit of one step.
     timeout: Duration,
 }
 
@@ -156,7 +163,8 @@ impl Core {
         self.comparisons.repairs.running.borrow_mut().remove(&group);
     }
 
-    /// A step reads or writes the state up to twice, under the rate limit.
+    /// The slowest rate that a step's timeout allows for. A step reads or writes the state up to twice, under
+    /// the rate limit.
     fn step_bytes_per_second(&self) -> u64 {
         match self.options.read_bytes_per_second {
             0 => STEP_BYTES_PER_SECOND,
@@ -289,8 +297,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Chooses the source. Successive attempts rotate through the peers. The leader comes last, because an
-    /// export costs it most.
+    /// Chooses the source. Successive attempts rotate through the peers, beginning with those that agreed
+    /// with the quorum. The leader comes last among them, because an export costs it most.
     fn source(&self, participants: Participants) -> Option<NodeId> {
         let sound = self
             .core

@@ -1,12 +1,13 @@
-//! [`Rounds`]: compares one replica's digests with those of the other replicas of its group. It does no I/O and reads no clock.
+//! [`Rounds`]: compares one replica's state digests with those of the other replicas of its group. It does no I/O and reads no clock.
 //!
 //! A *round* compares the state at one slot. A replica *announces* its digest when the round is due, or when
 //! a peer has announced that slot. It repeats the announcement with exponential backoff until a quorum has
-//! settled the round. So each state is compared once, and idle groups are silent.
+//! settled the round. So each state is compared once, and idle groups are silent. A peer's digest is called a
+//! *claim*.
 //!
 //! A replica that has installed an unverified snapshot is a *copy*: it shares any error of its source. So a
-//! quorum that needs copies cannot outvote an independent voter. Copies are confirmed once all voters, or a
-//! quorum of independent ones, have their state.
+//! quorum that needs copies cannot outvote an *independent* voter, one that is not a copy. Copies are
+//! confirmed once all voters, or a quorum of independent ones, have their state.
 
 use super::message::Message;
 use quorate_core::base::{Digest, NodeId, NodeSet, Slot};
@@ -76,6 +77,7 @@ struct Round {
 }
 
 impl Round {
+    /// The replicas that have reported `digest`, including this one.
     fn holders(&self, digest: Digest) -> NodeSet {
         let all = self.claims.iter().copied().chain([(self.participants.me, self.own)]);
         all.filter(|(_, other)| *other == digest).map(|(node, _)| node).collect()
@@ -116,7 +118,8 @@ impl Round {
         let holders = self.holders(self.rival().unwrap_or(self.own));
         !self.participants.voters.without(self.missing()).without(holders).without(copies).is_empty()
     }
-    /// With `is_late`, the missing digests are no longer waited for.
+    /// The round's verdict, or `None` while it is undecided. With `is_late`, the missing digests are no
+    /// longer waited for.
     fn evaluate(&self, is_late: bool) -> Option<Verdict> {
         match (self.has_quorum(self.own), self.rival().is_some()) {
             (true, false) => Some(Verdict::Sound),
@@ -202,17 +205,20 @@ impl Rounds {
         let is_again = self.rounds.back().is_some_and(|round| round.slot == slot);
         let earlier = if is_again { self.rounds.pop_back() } else { None };
         if let Some(same) = earlier.as_ref().filter(|round| round.own == own && round.is_announced) {
-            // A rendezvous at an idle slot. Peers may have restarted since, or have been repaired.
+            // The same digest again: a repair has asked for it while the group was idle. Ask the peers again,
+            // because they may have restarted or been repaired since.
             if self.verdict == Verdict::Diverged {
                 turn.send(participants.others(), same.message(true));
             }
             return self.rounds.extend(earlier);
         }
         let mut claims = earlier.map(|round| round.claims).unwrap_or_default();
-        let early =
-            self.early.iter().filter(|(node, its, _)| *its == slot && participants.all.contains(*node));
+        let early = self
+            .early
+            .iter()
+            .filter(|(node, early_slot, _)| *early_slot == slot && participants.all.contains(*node));
         claims.extend(early.map(|(node, _, digest)| (*node, *digest)));
-        self.early.retain(|(_, its, _)| slot < *its);
+        self.early.retain(|(_, early_slot, _)| slot < *early_slot);
         let is_due = is_due || !claims.is_empty() || self.quiet_until.is_none_or(|until| until <= turn.now);
         let (is_announced, verdict, reported) = (false, None, NodeSet::default());
         if ROUNDS_MAX <= self.rounds.len() {
@@ -265,11 +271,12 @@ impl Rounds {
         }
     }
 
+    /// Remembers a peer's digest of a slot that this replica has not reached.
     fn keep_early(&mut self, from: NodeId, slot: Slot, digest: Digest) {
         if self.rounds.back().is_some_and(|round| slot < round.slot) {
             return;
         }
-        self.early.retain(|(node, its, _)| (*node, *its) != (from, slot));
+        self.early.retain(|(node, early_slot, _)| (*node, *early_slot) != (from, slot));
         let own: Vec<usize> = (0..self.early.len()).filter(|index| self.early[*index].0 == from).collect();
         if ROUNDS_MAX <= own.len() {
             self.early.remove(own[0]);
@@ -286,6 +293,8 @@ impl Rounds {
         self.evaluate(turn, index, false);
     }
 
+    /// Re-evaluates the round at `index`: confirms copies, stops the repetitions once the round is settled,
+    /// reports the peers that differ, and updates this replica's verdict.
     fn evaluate(&mut self, turn: &mut Turn, index: usize, is_late: bool) {
         let is_last = self.rounds.iter().skip(index + 1).all(|round| !round.is_announced);
         let copies = self.copies_at(self.rounds[index].slot);
@@ -328,6 +337,7 @@ impl Rounds {
 /// The inputs and outputs of one call.
 pub(super) struct Turn {
     pub now: Instant,
+    /// The least time between two announcements of an idle group (`store.compare_interval`).
     pub interval: Duration,
     pub effects: Vec<Effect>,
 }

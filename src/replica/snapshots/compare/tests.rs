@@ -1,4 +1,5 @@
-//! Replicas that exchange their digests over a network that the test controls.
+//! Tests of the comparison of state digests, with replicas that exchange them over a network that the test
+//! controls.
 
 use super::message::Message;
 use super::rounds::{Effect, Participants, Rounds, Turn, Verdict};
@@ -47,7 +48,8 @@ impl Net {
             }
         }
     }
-    /// Each replica becomes idle at `slot`, in the state of its letter; `-` stands for one that does not.
+    /// Makes each replica idle at `slot`. `states` has one letter per replica, and equal letters are equal
+    /// states. A replica with `-` reports no digest.
     fn idle_at(&mut self, slot: u64, states: &str) {
         let first = |count: u8| (1..=count).map(NodeId).collect::<NodeSet>();
         let (all, voters, quorum) = (first(self.replicas.len() as u8), first(self.voters), self.quorum);
@@ -58,7 +60,7 @@ impl Net {
             });
         }
     }
-    /// Returns the messages that were sent meanwhile.
+    /// Advances the time, and returns the number of messages that were sent meanwhile.
     fn pass(&mut self, seconds: u64) -> usize {
         let before = self.sent;
         for _ in 0..seconds {

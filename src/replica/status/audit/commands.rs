@@ -1,5 +1,5 @@
-//! Records the admin requests that change something. Requests without the token are left out, so that
-//! unauthenticated clients cannot fill the trail.
+//! Records the admin requests that change something in the audit trail. Requests without the token are left
+//! out, so that unauthenticated clients cannot fill the trail.
 
 use super::{Audit, Kind, Running};
 use crate::sync::env;
@@ -10,7 +10,8 @@ use quorate_runtime::http::message::{Method, Request};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// Periodic reports, and the inner steps of commands that are recorded elsewhere.
+/// The routes that are not recorded: periodic reports, and the inner steps of commands that are recorded
+/// elsewhere.
 const UNRECORDED: &[&str] = &[
     "/audit/witness",
     "/backup/survey",
@@ -70,7 +71,8 @@ impl Limiter {
 }
 
 impl Audit {
-    /// Call it before a request that showed the token runs. `catalog` is the one from before the request.
+    /// Stores an event that reports an unknown outcome if the node crashes during the request. Call it before
+    /// running a request that has the token. `catalog` is the one from before the request.
     pub async fn begin_command(&self, request: &Request, catalog: Option<&Catalog>) -> Option<Running<'_>> {
         let (name, text) = name_and_text(request, catalog).filter(|_| !is_routine(request))?;
         let text = format!("{text} has an unknown outcome, because the node stopped");
@@ -121,6 +123,7 @@ fn name_and_text(request: &Request, catalog: Option<&Catalog>) -> Option<(String
     Some((name, format!("{method} {}{query}{detail}", request.path)))
 }
 
+/// Describes each difference between two catalogs in a phrase.
 fn changes(old: &Catalog, new: &Catalog) -> Vec<String> {
     let (was, is) = (&old.sections, &new.sections);
     let state = |catalog: &Catalog, group| catalog.classes.iter().find(|it| it.first_group == group).cloned();

@@ -30,10 +30,12 @@ const RECENT_MAX: usize = 32;
 /// Where a node records events and raises alerts.
 pub struct Audit {
     pub queue: (Sender<Event>, Receiver<Event>),
+    /// Rung when there are events to save or deliver.
     pub queued: Bell,
     /// The callers that wait until the queued events are on disk. `None` while no task saves them.
     pub unsaved: Mutex<Option<Vec<Give<()>>>>,
-    /// The events of the requests that have no outcome yet, by number. A start after a crash appends them.
+    /// The events of the admin requests that have no outcome yet, by number. If the node crashes, its next
+    /// start appends them to the trail.
     pub running: Mutex<SortedMap<u64, Event>>,
     /// Alerts for the webhook.
     pub outgoing: OnceLock<Sender<Event>>,

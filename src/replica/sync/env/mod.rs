@@ -92,7 +92,8 @@ pub fn unix_time() -> Duration {
     simulation().map_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default(), |simulation| simulation.unix_time())
 }
 
-/// The sizes with which the cluster's nodes run. A signed request must name their checkpoint schedule.
+/// The capacities and size limits with which the cluster's nodes run. They determine the checkpoint schedule,
+/// which a signed request must name.
 pub fn sizes() -> Sizes {
     simulation().map_or(Sizes::NODE, |simulation| simulation.sizes())
 }
@@ -103,7 +104,7 @@ pub fn random_bytes() -> [u8; 32] {
         .map_or_else(quorate_runtime::io::entropy::random_bytes, |simulation| simulation.random_bytes())
 }
 
-/// The memory of this process. A simulated one has none.
+/// The resident memory of this process, or 0 in a simulation.
 pub fn resident_bytes() -> u64 {
     simulation().map_or_else(quorate_runtime::io::process::resident_bytes, |_| 0)
 }
@@ -117,8 +118,8 @@ pub async fn sleep(duration: Duration) {
     }
 }
 
-/// Calls `look` until its result `is_final` or `within` has passed, and returns the last result. It looks at least once, and sleeps for
-/// `pause` between two looks.
+/// Calls `look` until its result `is_final` or `within` has passed, and returns the last result. It calls
+/// `look` at least once, and sleeps for `pause` between two calls.
 pub async fn poll<T>(
     within: Duration,
     pause: Duration,
@@ -225,7 +226,7 @@ pub async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
     *result.downcast().expect("it is what the work has returned")
 }
 
-/// Like `unblock`, on a thread of its own, for work that would keep the others waiting.
+/// Like `unblock`, but on a new thread, for long work that would hold up other blocking calls.
 pub async fn unblock_apart<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

@@ -31,6 +31,7 @@ impl Request {
         Request { shards, threads_max: THREADS_USEFUL_MAX, may_pin: true, first_core: 0, nodes_on_host: 1 }
     }
 
+    /// The threads per shard that fit on this many cores.
     fn threads_on(&self, cores: usize) -> usize {
         (cores / self.shards).clamp(1, self.threads_max)
     }
@@ -68,7 +69,8 @@ pub fn choose(machine: &Machine, request: &Request) -> Choice {
     pinned.unwrap_or_else(|why| unpinned(machine, request, &why))
 }
 
-/// Fails if other processes may have the same CPUs. A pinned thread would then wait for one of them while another CPU is idle.
+/// Fails unless this process has its CPUs to itself, and may pin. If other processes have the same CPUs, a
+/// pinned thread could wait for one of them while another CPU is idle.
 fn check_owned(machine: &Machine, request: &Request) -> Result<(), String> {
     // Kubernetes gives a container with exclusive CPUs a quota of the same size.
     let is_mere_quota =
@@ -86,12 +88,13 @@ fn check_owned(machine: &Machine, request: &Request) -> Result<(), String> {
     }
 }
 
-/// How many of `cores` the data plane may fill. The rest is for snapshots, the admin endpoint and the kernel's network work. Two cores are
-/// both used, because the second thread gains most.
+/// How many of `cores` the data plane may fill. The rest is for snapshots, the admin endpoint and the
+/// kernel's network work. If there are only two, both are used, because the second thread gains most.
 fn usable(cores: usize) -> usize {
     if cores <= 2 { cores } else { cores - cores.div_ceil(8) }
 }
 
+/// Chooses a number of unpinned threads. `why` says why they are not pinned.
 fn unpinned(machine: &Machine, request: &Request, why: &str) -> Choice {
     let cores = machine.one_per_core(&(&machine.allowed - &machine.isolated)).len();
     // Rounded down, because a process that exceeds its quota stops for the rest of the period.
@@ -100,6 +103,9 @@ fn unpinned(machine: &Machine, request: &Request, why: &str) -> Choice {
     Choice { threads, cpus: Vec::new(), reason: format!("{} available; {why}", counted(cores, "core")) }
 }
 
+/// Chooses a core for each thread. It uses the best NUMA node, or several if that at least doubles the
+/// threads. The error says why pinning is impossible. In this function and in `candidates`, a `node` is a
+/// NUMA node.
 fn pinned(machine: &Machine, request: &Request) -> Result<Choice, String> {
     let allowed: Cpus = machine.allowed.iter().copied().skip(request.first_core).collect();
     if allowed.is_empty() {
@@ -121,7 +127,8 @@ fn pinned(machine: &Machine, request: &Request) -> Result<Choice, String> {
     let threads = spread.unwrap_or(on_first_node);
     let count = threads * request.shards;
 
-    // A confined process leaves the system the CPUs outside its set.
+    // // One core must stay free for the system, unless this process is confined and so already leaves it
+    // other CPUs.
     let is_confined = machine.is_confined() || 0 < request.first_core;
     if cores.len() < count + usize::from(!is_confined) {
         return Err(format!("pinning {} would leave none for the system", counted(count, "thread")));
@@ -151,11 +158,13 @@ fn pinned(machine: &Machine, request: &Request) -> Result<Choice, String> {
     Ok(Choice { threads, cpus, reason })
 }
 
-/// One CPU of each core that suits a thread, by NUMA node. The best node and its best cores come first, and no node is empty.
+/// The candidate CPUs, one per physical core, grouped by NUMA node. The best node and its best cores come
+/// first, and no node is empty.
 fn candidates(machine: &Machine, request: &Request, allowed: &Cpus) -> Vec<Vec<usize>> {
     let mut cores = machine.one_per_core(allowed);
     if !cores.is_disjoint(&machine.isolated) {
-        // The operator has set these aside for the node, so more threads are not worth other cores.
+        // // The operator has isolated these cores for Quorate, so use only them, even if that means fewer
+        // threads.
         cores = &cores & &machine.isolated;
     } else if request.first_core == 0 && usable(cores.len()) < cores.len() {
         // The kernel does more of its own work on the first core.
@@ -163,7 +172,7 @@ fn candidates(machine: &Machine, request: &Request, allowed: &Cpus) -> Vec<Vec<u
     }
     let mut cores: Vec<usize> = cores.into_iter().collect();
     if request.first_core == 0 {
-        // Another process may run on a sibling that this one is not allowed.
+        // // Prefer cores whose hyperthreads are all allowed, because another process may run on the others.
         cores.arrange_by_key(|cpu| (!machine.core_of(*cpu).is_subset(allowed), usize::MAX - cpu));
     }
     let mut nodes: Vec<Vec<usize>> = Vec::new();
@@ -174,7 +183,7 @@ fn candidates(machine: &Machine, request: &Request, allowed: &Cpus) -> Vec<Vec<u
         }
     }
     if request.first_core == 0 {
-        // The card's node wins unless another has more than twice its cores.
+        // // The network card's NUMA node wins unless another has more than twice its cores.
         let rank = |node: &Vec<usize>| {
             let is_near = machine.near_nic.contains(&node[0]);
             (usize::MAX - node.len() * (1 + usize::from(is_near)), !is_near, node[0])

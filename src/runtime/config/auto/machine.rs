@@ -43,7 +43,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// This host. It is read once, so that a reload resolves to the threads that are running.
+    /// This host. It is read once, so that a reloaded configuration resolves to the threads that are already
+    /// running.
     pub(crate) fn current() -> &'static Machine {
         static CURRENT: OnceLock<Machine> = OnceLock::new();
         CURRENT.get_or_init(|| {
@@ -136,11 +137,11 @@ impl Root {
         mounts::parse(&self.read("proc/self/mountinfo").unwrap_or_default())
     }
 
-    /// See [`Machine::online`].
+    /// The host's online CPUs.
     pub fn online(&self) -> Cpus {
         self.cpus(&format!("{CPU_DIRECTORY}/online"))
     }
-    /// See [`Machine::isolated`].
+    /// The CPUs to which the scheduler moves no thread by itself (`isolcpus`).
     pub fn isolated(&self) -> Cpus {
         self.cpus(&format!("{CPU_DIRECTORY}/isolated"))
     }

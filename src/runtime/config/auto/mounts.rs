@@ -33,7 +33,7 @@ pub fn parse(table: &str) -> Vec<Mount> {
     table.lines().filter_map(mount).collect()
 }
 
-/// The kernel escapes only these four characters.
+/// Undoes the kernel's octal escapes, which cover only these four characters.
 fn unescape(text: &str) -> String {
     text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }

@@ -1,7 +1,9 @@
-//! Ed25519 keys in an HSM, through PKCS#11. A key file holds the key's [`Uri`] in place of the key.
+//! Ed25519 keys in an HSM, through PKCS#11, which calls such a device a *token*. A key file holds the key's
+//! [`Uri`] in place of the key.
 //!
-//! A node also needs Diffie-Hellman with its signing key, for pairwise MACs and threshold shares. No token does that with an Ed25519 key,
-//! so a node's key has a second object in the token: an X25519 key with the same scalar.
+//! A node also needs Diffie-Hellman with its signing key, for pairwise MACs and threshold shares. No token
+//! does that with an Ed25519 key, so a node's key has a second object in the token: an X25519 key with the
+//! same scalar.
 //!
 //! Calls block their thread. A failed signature is never returned; [`OnFailure`] says what happens instead.
 
@@ -105,7 +107,8 @@ struct TokenKey {
     verifier: Keyring,
     purpose: Purpose,
     on_failure: OnFailure,
-    /// Diffie-Hellman products by the peer's point. Every group asks for the same ones in each epoch.
+    /// The cached Diffie-Hellman results, by the peer's point. Every group asks for the same ones in each
+    /// epoch.
     products: Mutex<SortedMap<[u8; 32], Zeroizing<[u8; 32]>>>,
 }
 
@@ -125,6 +128,8 @@ impl TokenKey {
         sessions::with(&self.uri, |session| objects::agree(session, &self.uri, point))
     }
 
+    /// Repeats `attempt` until it succeeds, or until `on_failure` says to give up. Meanwhile its error is
+    /// listed in `OUTAGES`.
     fn retry<T>(&self, attempt: impl Fn() -> Result<T, Error>) -> T {
         let mut failed: Option<Instant> = None;
         loop {

@@ -1,4 +1,5 @@
-//! Creates, finds and uses the objects of one key. They share a label and an id.
+//! Creates, finds and uses the PKCS#11 objects of one key in an HSM (a *token*). The objects share a label
+//! and an id.
 
 use super::sessions::KeySession;
 use super::{Error, Purpose, Uri};

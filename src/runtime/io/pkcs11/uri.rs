@@ -1,4 +1,4 @@
-//! [`Uri`]: names a token, and perhaps a key in it (RFC 7512).
+//! [`Uri`]: names a PKCS#11 token (an HSM), and perhaps a key in it (RFC 7512).
 
 use super::Error;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, percent_encode_byte};

@@ -78,29 +78,31 @@ impl fmt::Display for Acceleration {
 #[derive(Default)]
 pub(super) struct Loans {
     /// For each loan, the send's operation and its buffers. The vectors of free entries keep their capacity.
-    places: Vec<(u32, Vec<Bytes>)>,
+    entries: Vec<(u32, Vec<Bytes>)>,
     free: Vec<u16>,
 }
 
 impl Loans {
+    /// Keeps `parts` alive for a zero-copy send, and returns the loan's number. `None` if there are too many
+    /// loans.
     pub fn lend(&mut self, operation: u32, parts: &[Bytes]) -> Option<u16> {
-        if self.free.is_empty() && self.places.len() < LOANS_MAX {
-            self.free.push(self.places.len() as u16);
-            self.places.push(Default::default());
+        if self.free.is_empty() && self.entries.len() < LOANS_MAX {
+            self.free.push(self.entries.len() as u16);
+            self.entries.push(Default::default());
         }
         let loan = self.free.pop()?;
-        let place = &mut self.places[usize::from(loan)];
-        place.0 = operation;
-        place.1.extend_from_slice(parts);
+        let entry = &mut self.entries[usize::from(loan)];
+        entry.0 = operation;
+        entry.1.extend_from_slice(parts);
         Some(loan)
     }
 
     pub fn operation(&self, loan: u16) -> u32 {
-        self.places[usize::from(loan)].0
+        self.entries[usize::from(loan)].0
     }
 
     pub fn release(&mut self, loan: u16) {
-        self.places[usize::from(loan)].1.clear();
+        self.entries[usize::from(loan)].1.clear();
         self.free.push(loan);
     }
 }
@@ -108,6 +110,6 @@ impl Loans {
 impl Drop for Loans {
     /// A closed socket still sends what it has queued. If that memory were reused, a peer would receive other data.
     fn drop(&mut self) {
-        self.places.drain(..).flat_map(|(_, parts)| parts).for_each(std::mem::forget);
+        self.entries.drain(..).flat_map(|(_, parts)| parts).for_each(std::mem::forget);
     }
 }

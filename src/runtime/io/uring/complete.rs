@@ -20,7 +20,8 @@ impl Uring {
                     self.arm_bell();
                 }
             }
-            // The kernel had no memory to take the buffer back. Without another try the buffer would be lost.
+            // // Returning a receive buffer to the kernel has failed for lack of memory. Try again, or the
+            // buffer would be lost.
             name if name & PROVIDE != 0 => {
                 let provide = self.buffers.provide(name as u16);
                 self.push(provide);
@@ -95,6 +96,8 @@ impl Uring {
         out.push(Completion { token, outcome, last: true });
     }
 
+    /// Delivers a receive's data. If the kernel has ended the request, arms it again, suspends it for lack of
+    /// buffers, or reports its end. `stopping` means that `StopReceive` has cancelled it.
     fn complete_receive(&mut self, fd: Fd, stopping: bool, index: u32, raw: Raw, out: &mut Vec<Completion>) {
         let open = self.sockets.get(fd).is_some();
         if let Some(first) = cqueue::buffer_select(raw.flags) {
@@ -124,9 +127,9 @@ impl Uring {
         out.push(completion);
     }
 
-    /// Lends the agent the buffers that a receive has filled: one, or with bundles several in consecutive
-    /// ring slots. Buffers filled for a closed socket are recycled only after all completions have been
-    /// processed, because the order of the slots must not change until then.
+    /// Lends the agent the buffers that a receive has filled: one, or several in consecutive ring slots if
+    /// the kernel bundles them. Buffers filled for a closed socket are recycled only after all completions
+    /// have been processed, because the order of the slots must not change until then.
     fn deliver(&mut self, first: u16, received: i32, index: u32, open: bool, out: &mut Vec<Completion>) {
         let token = self.operations.get(index).token;
         let mut left = received.max(0) as usize;
@@ -182,7 +185,8 @@ impl Uring {
         let Pending::Send { fd, sending } = &mut self.operations.get(index).pending else {
             unreachable!("only sends have loans");
         };
-        // Unix sockets cannot do it, and the pinned pages count against `RLIMIT_MEMLOCK`.
+        // // Repeat the send with a copy if zero-copy is refused: Unix sockets do not support it, and the
+        // pinned pages count against `RLIMIT_MEMLOCK`.
         sending.must_copy =
             matches!(-raw.result, libc::EOPNOTSUPP | libc::ENOBUFS | libc::ENOMEM | libc::EMSGSIZE);
         let (fd, result) = (*fd, if sending.must_copy { -libc::EAGAIN } else { raw.result });

@@ -31,14 +31,17 @@ const ENDED: u32 = BROKEN | libc::EPOLLRDHUP as u32;
 pub(super) const IN: usize = 0;
 pub(super) const OUT: usize = 1;
 
+/// The state of one socket.
 #[derive(Clone, Copy, Default)]
 struct Watch {
+    /// The index of the pending operation in each direction.
     operations: [Option<u32>; 2],
     /// Events are edge-triggered: a direction is blocked from a call that has exhausted it until its next event.
     is_blocked: [bool; 2],
     /// The end of the stream may follow a short read without another event.
     has_ended: bool,
     is_registered: bool,
+    /// While the socket connects: when that times out.
     connect_by: Option<Instant>,
 }
 
@@ -49,6 +52,7 @@ pub(super) struct Poller {
     watches: Vec<Watch>,
     /// Descriptors and directions that may be able to proceed. Each turn empties it.
     runnable: VecDeque<(RawFd, usize)>,
+    /// The sockets that are connecting, by their deadlines.
     connecting: SortedSet<(Instant, RawFd)>,
     next_poll: Instant,
     /// Whether `epoll_pwait2` (Linux 5.11) works. `epoll_wait` rounds up to milliseconds.
@@ -211,6 +215,8 @@ impl Poller {
         }
     }
 
+    /// Makes the system call for the socket's pending operation in `direction`. If it would block, the socket
+    /// is registered with epoll.
     pub fn attempt(
         &mut self,
         socket: RawFd,
@@ -268,6 +274,8 @@ impl Poller {
         }
     }
 
+    /// Accepts the waiting connections. Returns `-EINTR` if it stops at the turn's limit, so that it is tried
+    /// again.
     fn accept(&mut self, listener: RawFd, operation: u32) -> i32 {
         for _ in 0..TURN_ACCEPTS_MAX {
             // SAFETY: the address is not asked for.

@@ -14,18 +14,18 @@ type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
 /// The cache entry of a host name.
 #[derive(Default)]
-struct Known {
+struct CacheEntry {
     /// The addresses that the name last resolved to.
     addresses: Vec<SocketAddr>,
     /// Whether a thread is resolving the name.
-    is_asked: bool,
+    is_resolving: bool,
 }
 
 /// A cache of every host name that has been looked up.
 pub(super) struct Names {
-    known: Arc<Mutex<SortedMap<String, Known>>>,
+    known: Arc<Mutex<SortedMap<String, CacheEntry>>>,
     lookup: Lookup,
-    /// The value of `UringOptions::names_within`.
+    /// How long a caller waits for a lookup (`UringOptions::names_within`).
     within: Duration,
 }
 
@@ -53,36 +53,38 @@ impl Names {
         }
     }
 
+    /// Resolves the name on a new thread, and waits at most `within` for the result. Fails at once if a
+    /// lookup of that name is already running.
     fn ask(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
         let silent = || io::Error::new(io::ErrorKind::TimedOut, format!("{name} is still being looked up"));
-        let (tell, receiver) = sync_channel(1);
-        if std::mem::replace(&mut self.known().entry(name.to_owned()).or_default().is_asked, true) {
+        let (sender, receiver) = sync_channel(1);
+        if std::mem::replace(&mut self.known().entry(name.to_owned()).or_default().is_resolving, true) {
             return Err(silent());
         }
         let (asked, name, lookup, known) =
             (name.to_owned(), name.to_owned(), self.lookup, self.known.clone());
-        let look = move || {
+        let resolve = move || {
             let found = lookup(&name);
             let mut known = lock(&known);
             let entry = known.entry(name).or_default();
-            entry.is_asked = false;
+            entry.is_resolving = false;
             if let Some(addresses) = found.as_ref().ok().filter(|addresses| !addresses.is_empty()) {
                 entry.addresses.clone_from(addresses);
             }
             drop(known);
             // The caller may have stopped waiting.
-            let _gone = tell.send(found);
+            let _gone = sender.send(found);
         };
-        match std::thread::Builder::new().name("names".into()).spawn(look) {
+        match std::thread::Builder::new().name("names".into()).spawn(resolve) {
             Ok(_) => receiver.recv_timeout(self.within).unwrap_or_else(|_| Err(silent())),
             Err(error) => {
-                self.known().entry(asked).or_default().is_asked = false;
+                self.known().entry(asked).or_default().is_resolving = false;
                 Err(error)
             }
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, SortedMap<String, Known>> {
+    fn known(&self) -> MutexGuard<'_, SortedMap<String, CacheEntry>> {
         lock(&self.known)
     }
 }

@@ -136,6 +136,7 @@ impl Sending {
         opcode::SendMsgZc::new(types::Fd(descriptor), &raw const self.header).flags(SEND_FLAGS as u32).build()
     }
 
+    /// Points the message header at the unsent parts, and returns it.
     pub(super) fn describe_left(&mut self) -> &libc::msghdr {
         let left = &mut self.left[self.first..];
         self.header.msg_iov = left.as_mut_ptr();

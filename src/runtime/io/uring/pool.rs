@@ -23,11 +23,15 @@ pub(super) struct Pool {
     /// The address of each registered buffer. It distinguishes this driver's buffers from those of another
     /// driver.
     addresses: Vec<*const u8>,
+    /// The size of each registered buffer.
     bytes_each: usize,
+    /// The unused registered buffers.
     free: Vec<Buffer>,
+    /// The unused slices of the first huge page.
     parts: Vec<AlignedMemory>,
     whole_pages: Vec<AlignedMemory>,
     whole_pages_mapped: usize,
+    /// The unused heap buffers.
     spare: Vec<Buffer>,
 }
 

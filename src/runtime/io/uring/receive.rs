@@ -1,7 +1,8 @@
 //! The receive buffers of a core: an io_uring ring of provided buffers, which the kernel fills as bytes
-//! arrive.
+//! arrive. With *bundles*, one receive may fill several.
 //!
-//! All sockets of the core share them, so an idle connection needs none. They are not registered memory.
+//! All sockets of the core share them, so an idle connection needs none. They are not registered memory. A
+//! filled buffer is *lent* to the agent (pipeline stage) that reads it, until that agent recycles it.
 //!
 //! Some kernels refuse to register a buffer ring (reported for builds of Ubuntu's 6.8). There each buffer
 //! goes back to the kernel with an `IORING_OP_PROVIDE_BUFFERS` request, which costs one more submission per

@@ -40,8 +40,8 @@ impl UringOptions {
     pub const NODE: UringOptions = UringOptions {
         submissions: 256,
         completions: 2048,
-        // Among 16 x 16, 32 x 8 and 64 x 4 KiB, this choice used the least CPU with 64 pipelining
-        // connections.
+        // // Of 16 buffers of 16 KiB, 32 of 8 KiB and 64 of 4 KiB, this choice used the least CPU with 64
+        // pipelining connections.
         receive_buffers: 32,
         receive_bytes: 8 * 1024,
         write_buffers: 4,

@@ -32,7 +32,7 @@ pub(super) struct Socket {
     /// zero.
     outstanding: u32,
     pub(super) receive: Receive,
-    /// Sends must not overtake one another, so there is one at a time.
+    /// Whether a send is in flight. Sends must not overtake one another, so there is one at a time.
     pub(super) sending: bool,
     open: bool,
 }

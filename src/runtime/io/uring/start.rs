@@ -105,7 +105,8 @@ impl Uring {
                 crate::io::clock::monotonic().after(std::time::Duration::from_secs(CONNECT_SECONDS)),
             );
         }
-        // `push` could put held writes between the two, and a refused connect would then cancel a log write.
+        // // Queue the connect and its timeout together. `push` could put held-back file writes between the
+        // two, and a refused connect would then cancel a log write.
         self.queue_linked(&[connect.flags(Flags::IO_LINK).user_data(u64::from(index)), limit]);
     }
 

@@ -35,7 +35,8 @@ impl Call {
     }
 }
 
-/// gVisor and qemu-user refuse `RWF_DSYNC`, so the write is then synced by a call of its own.
+/// Writes with `flags`. gVisor and qemu-user refuse `RWF_DSYNC`, so there the write is synced by a separate
+/// call.
 unsafe fn write(file: RawFd, bytes: &libc::iovec, offset: i64, flags: i32) -> isize {
     let is_unsupported =
         || matches!(std::io::Error::last_os_error().raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOSYS));
@@ -51,7 +52,8 @@ unsafe fn write(file: RawFd, bytes: &libc::iovec, offset: i64, flags: i32) -> is
     }
 }
 
-/// Both queues together hold at most the driver's outstanding operations.
+/// The calls that wait for a worker, and their results. Together they hold at most the driver's outstanding
+/// operations.
 #[derive(Default)]
 struct Queues {
     calls: VecDeque<(u32, RawFd, Call)>,

@@ -1,4 +1,5 @@
-//! The archive under crashes and damage, random runs against the model, and the fixture of its format.
+//! Tests the log's archive, which holds the records that were still needed when their segment was released:
+//! crashes, damage, random runs against the model, and the fixture of its format.
 
 use super::groups::{DROPPED, IDLE, STALLED};
 use super::*;
@@ -46,7 +47,8 @@ fn a_crash_at_any_operation_of_rewriting_and_compaction_loses_nothing() {
             world.entry(STALLED, 5, 100);
         }
         world.step();
-        // The commit is the first batch after a job.
+        // // A job's result is committed by the first batch after it, so the crash points continue until that
+        // is written.
         was_rewriting = world.log.is_rewriting() || (was_rewriting && !world.log.is_quiet());
         if was_rewriting {
             let mut prng = Prng::from_seed(points);

@@ -1,4 +1,5 @@
-//! A log that many groups share: dropped groups, rewriting, the catalog, and the bound on its size.
+//! Tests a log that many groups share: dropped groups, the catalog, the bound on its size, and *rewriting*,
+//! which copies the live records of the oldest segment to the archive. A record's `place` is its slot.
 
 use super::*;
 use crate::log::bytes_max;

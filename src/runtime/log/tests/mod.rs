@@ -1,4 +1,7 @@
 //! Tests the log against a simple model, on an in-memory disk that can lose power, corrupt data and fill up.
+//!
+//! A `World` is one node's disk and log, with the records that were written. A record's `place` is its slot,
+//! and its *ticket* is its sequence number within one incarnation (run) of the node.
 
 mod archive;
 mod crash;
@@ -231,7 +234,8 @@ fn assert_dense(recovered: &[Stored]) {
     }
 }
 
-/// Replay sees catalogs in order, and before each record one that is at least as new as the last one appended before it.
+/// Checks that replay sees the catalogs in order, and that each record is preceded by a catalog at least as
+/// new as the last one appended before that record.
 fn assert_catalog_leads(history: &[Stored], recovered: &[Stored]) {
     let is_catalog = |r: &Stored| r.group == CATALOG_RECORDS && r.kind == RecordKind::Vote;
     // `World::push` numbers the records in their metadata.

@@ -1,4 +1,9 @@
-//! Directed tests: event orders that a random run rarely reaches, each with the rule that it could break.
+//! Directed tests of the log: event orders that a random run rarely reaches, each with the rule that it could
+//! break.
+//!
+//! A *durability marker* is an empty batch that records the earlier ones as durable. A *preamble* repeats the
+//! newest votes and compaction records at the start of a segment and of each incarnation (run) of the node. A
+//! record's `place` is its slot.
 
 use super::*;
 use crate::io::driver::ALIGN;

@@ -33,6 +33,7 @@ pub(super) fn check_kind(identity: &Identity, hello: &Hello) -> Result<(), Hands
 }
 
 impl Handshake {
+    /// Processes the peer's half of the ML-KEM key exchange.
     pub(super) fn take_share(&mut self, identity: &Identity, share: &[u8]) -> Result<(), HandshakeError> {
         let taken = self.exchange.as_mut().ok_or(HandshakeError::OutOfTurn)?.take_share(share);
         taken.ok_or_else(|| {
@@ -40,6 +41,9 @@ impl Handshake {
         })
     }
 
+    /// Verifies the peer's ML-DSA signature, and then checks its greeting. The acceptor answers with its own
+    /// proof and returns the established link. The dialer returns `None`, because it must still wait for
+    /// `Ready`.
     pub(super) fn take_proof(
         &mut self,
         identity: &Identity,

@@ -20,7 +20,9 @@ pub(super) struct Alternatives {
 
 struct Alternative {
     address: String,
+    /// Whether the next attempt goes to this address.
     is_next: bool,
+    /// Whether the last attempt went to this address.
     was_last: bool,
 }
 

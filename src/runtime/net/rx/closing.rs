@@ -7,7 +7,8 @@ use quorate_core::base::{Instant, NodeId};
 use quorate_core::wire::hop::{LinkEvent, LinkId};
 
 impl Rx {
-    /// Closes a connection in any stage.
+    /// Closes a connection, whether it is in its handshake, established or being refused. `why` is reported
+    /// to the operator.
     pub(super) fn end(&mut self, id: u64, why: &str, driver: &mut dyn Driver) {
         let Some(connection) = self.connections.remove(&id) else { return };
         let (fd, now) = (connection.fd, driver.now());
@@ -26,6 +27,8 @@ impl Rx {
         }
     }
 
+    /// Closes an established link, and schedules a new dial. If the other agents already know of the link,
+    /// the socket is closed only after they have been told that it is down.
     pub(super) fn end_link(
         &mut self,
         id: u64,
@@ -60,6 +63,8 @@ impl Rx {
         self.tell(LinkEvent::Down { peer, why: why.into() });
     }
 
+    /// Schedules the next connection attempt after a backoff, if this node is the one that dials and has no
+    /// connection to the peer.
     pub(super) fn dial_later(&mut self, to: NodeId, now: Instant) {
         let peer = self.peers.get_mut(&to).expect("only peers are dialled");
         if peer.dials && peer.connection.is_none() && !peer.dialling {
@@ -69,6 +74,7 @@ impl Rx {
         }
     }
 
+    /// Reports a link event to operators. The event is dropped if the queue is full.
     pub(super) fn tell(&mut self, event: LinkEvent) {
         self.counters.events_dropped += u64::from(self.rings.events.push(event).is_err());
     }

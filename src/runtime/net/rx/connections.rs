@@ -1,4 +1,5 @@
-//! Dials, accepts and reads peer connections for the receiver agent (`Rx`).
+//! Dials, accepts and reads peer connections for the receiver agent (`Rx`). A connection becomes a link once
+//! its handshake has authenticated the peer.
 
 use super::{Announcement, Kind, Rx, UNAUTHENTICATED_MAX};
 use crate::io::unauthenticated::source_of;
@@ -36,6 +37,7 @@ impl Rx {
         )
     }
 
+    /// Handles a successful dial: begins the handshake, or closes the socket if it is no longer needed.
     pub(super) fn dialled(&mut self, to: NodeId, fd: Fd, driver: &mut dyn Driver) {
         // The peer may have been removed from the membership during the dial.
         let peer = self.peers.get_mut(&to);
@@ -91,6 +93,8 @@ impl Rx {
         id
     }
 
+    /// Buffers the bytes received on connection `id`, and queues the connection for processing. An error is
+    /// the reason for closing it.
     pub(super) fn received(&mut self, id: u64, bytes: &[u8], now: Instant) -> Result<(), String> {
         let Some(connection) = self.connections.get_mut(&id) else { return Ok(()) };
         connection.take(bytes, now)?;
@@ -105,7 +109,7 @@ impl Rx {
         Ok(())
     }
 
-    /// Queues a link so that its received frames are passed to the `open` agent.
+    /// Queues a link so that its received frames are passed to the `open` agent, which verifies them.
     pub(super) fn await_turn(&mut self, id: u64) {
         if !self.waiting.contains(&id) {
             self.waiting.push(id);

@@ -1,5 +1,5 @@
-//! Advances a few peer handshakes in each turn of the receiver, until each ends in an authenticated link or a
-//! refusal. An incarnation is one run of a peer's process.
+//! Advances a few peer handshakes in each turn (one call from the event loop) of the receiver, until each
+//! ends in an authenticated link or a refusal. An incarnation is one run of a peer's process.
 
 use super::{BLOCKED, REFUSAL_TIMEOUT, Rx, TURN_HANDSHAKES_MAX};
 use crate::io::Driver;
@@ -60,9 +60,13 @@ impl Rx {
         true
     }
 
+    /// Turns a connection whose handshake has succeeded into a link, which replaces any older link to the
+    /// peer. Closes the connection instead if the peer's incarnation or feature level is outdated, or if the
+    /// peer is blocked.
     pub(super) fn established(&mut self, id: u64, established: Established, driver: &mut dyn Driver) {
         let Established { peer, incarnation, keys, rest, level, clock } = established;
-        // A late handshake of a process that has ended must not pair its incarnation with the log position of its successor.
+        // Refuse a late handshake from an earlier run of the peer. Otherwise this node would remember that
+        // run's incarnation together with a log position that a later run reported.
         if self.incarnations.get(&peer).is_some_and(|seen| incarnation < *seen) {
             return self.end(id, "a later incarnation of the peer has connected before", driver);
         }
@@ -97,6 +101,8 @@ impl Rx {
         }
     }
 
+    /// Handles a failed handshake: keeps the connection open briefly to send the refusal, records what the
+    /// failure shows about this node's state or keys, and reports the reason.
     pub(super) fn refused(&mut self, id: u64, error: &HandshakeError, now: Instant) {
         let connection = self.connections.get_mut(&id).expect("it has just shaken hands");
         if let (HandshakeError::Refused { code: RefusalCode::UnknownNode, .. }, Some(notice)) =
@@ -118,7 +124,8 @@ impl Rx {
         if let Some(peer) = handshake.peer().filter(|_| handshake.is_contradicted()) {
             self.contradicted(peer, &error.to_string());
         }
-        // The links of other shards are also refused where the numbers of shards differ.
+        // A native client counts only the refusals on shard 0, because the other shards are also refused when
+        // the two sides have different numbers of shards.
         if let Some(node) = dialled.filter(|_| is_client(self.identity.node) && self.shard() == 0) {
             let nodes = self.peers.keys().filter(|id| !is_client(**id)).count();
             let why = self.rejections.count(now, self.identity.node, node, nodes, error);

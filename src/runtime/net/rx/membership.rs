@@ -99,8 +99,8 @@ impl Rx {
                 }
                 Stage::Closing { .. } => false,
             };
-            let its = self.connections.iter().filter(|(_, connection)| is_with_peer(connection));
-            for connection in its.map(|(number, _)| *number).collect::<Vec<_>>() {
+            let peer_connections = self.connections.iter().filter(|(_, connection)| is_with_peer(connection));
+            for connection in peer_connections.map(|(number, _)| *number).collect::<Vec<_>>() {
                 self.end(connection, &why, driver);
             }
             if !others.contains_key(&id) {

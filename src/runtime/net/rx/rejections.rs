@@ -12,7 +12,9 @@ const UNKNOWN_MAX: Duration = Duration::from_secs(10);
 /// The nodes whose last answer was a refusal, by its reason.
 #[derive(Default)]
 pub(super) struct Rejections {
+    /// The nodes at which a later process has connected with this client's key.
     displaced: NodeSet,
+    /// The nodes that do not list this client.
     unknown: NodeSet,
     /// The time since which `unknown` has held a quorum.
     unknown_since: Option<Instant>,

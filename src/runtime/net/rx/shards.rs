@@ -1,7 +1,9 @@
-//! Links of a node with several shards. Shard `s` of one node links only to shard `s` of another, over the node's one peer address.
+//! Handles the peer connections of a node with several shards. Shard `s` of one node connects only to shard
+//! `s` of another, over the node's one peer address.
 //!
-//! Shard 0 accepts every connection, reads the hello, and passes the socket to the shard that the hello names. That shard runs the whole
-//! handshake, which authenticates the hello.
+//! Shard 0 accepts every connection, reads the hello (the first packet of the handshake), and passes the
+//! socket to the shard that the hello names. That shard runs the whole handshake, which authenticates the
+//! hello.
 
 use super::{Kind, Rx};
 use crate::io::port::SharedPort;

@@ -1,5 +1,7 @@
-//! One turn of the receiver: it handles link failures reported by other agents, deadlines, pending
-//! announcements and received data.
+//! The work that the receiver (`Rx`) does in each turn, which is one call from its thread's event loop. It
+//! handles link failures reported by other agents, deadlines, pending announcements and received data. An
+//! announcement tells the other agents that a link (an authenticated connection) is up or down, or carries
+//! one of its last frames.
 
 use super::{Announcement, Kind, Rx, TURN_FRAMES_MAX};
 use crate::io::agent::FULL_PAUSE;
@@ -30,6 +32,7 @@ impl Waiting {
         self.all.add(bytes);
         self.from_clients.add(if is_client(peer) { bytes } else { 0 });
     }
+    /// Whether the byte limits allow another frame from `peer` to be queued.
     fn has_space(&mut self, ring: &mut Producer<Incoming>, peer: NodeId) -> bool {
         // Query both every time, because a `Load` drops the consumed entries only when it is queried.
         let (all, from_clients) = (self.all.bytes(ring), self.from_clients.bytes(ring));
@@ -80,6 +83,7 @@ impl Rx {
         done
     }
 
+    /// Dials the peers whose backoff has ended, and returns their number.
     pub(super) fn dial_due(&mut self, driver: &mut dyn Driver) -> usize {
         let (now, slot, mut done) = (driver.now(), self.slot, 0);
         for (id, peer) in &mut self.peers {
@@ -122,6 +126,7 @@ impl Rx {
         done
     }
 
+    /// Tells the other agents that a link is up, and gives them its keys and its socket.
     pub(super) fn announce_up(&mut self, peer: NodeId, link: LinkId, driver: &mut dyn Driver) {
         let connection = self.connections.get_mut(&link.0).expect("ending it takes its announcement back");
         let fd = connection.fd;
@@ -167,9 +172,10 @@ impl Rx {
         let Some(Connection { stage: Stage::Linked(linked), .. }) = self.connections.get_mut(&id) else {
             return (0, false);
         };
-        let is_taken = linked.is_announced() && self.load.has_space(&mut self.rings.open, linked.peer);
+        let may_pass_frames = linked.is_announced() && self.load.has_space(&mut self.rings.open, linked.peer);
         let mut done = 0;
-        while is_taken && done < TURN_FRAMES_MAX && linked.bytes() != 0 && self.rings.open.space() != 0 {
+        while may_pass_frames && done < TURN_FRAMES_MAX && linked.bytes() != 0 && self.rings.open.space() != 0
+        {
             let frame = linked.pop().expect("there are bytes of frames");
             let frame = Incoming::Frame { peer: linked.peer, link: LinkId(id), frame };
             pass(&mut self.rings.open, &mut self.load, frame);

@@ -35,7 +35,9 @@ const REFUSALS_MAX: usize = 1024;
 struct PendingHandshake {
     /// Rises with each connection.
     id: u64,
+    /// The address from which the connection came.
     source: Source,
+    /// How far the handshake has progressed.
     step: u8,
 }
 

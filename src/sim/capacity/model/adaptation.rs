@@ -1,4 +1,8 @@
-//! Evaluates adaptation on the capacity model, for `docs/reference/evaluation.md`. `QUORATE_ADAPT_SEEDS` sets the number of seeds.
+//! Evaluates adaptation on the capacity model, for `docs/reference/evaluation.md`: the placement of the
+//! leader among five distant sites, and the bandit that chooses the batching setting. `QUORATE_ADAPT_SEEDS`
+//! sets the number of seeds.
+//!
+//! The tests named `floors_hold` check the least gains that adaptation must achieve.
 
 use super::*;
 use crate::options::ProtocolName::{self, Honeybadger, MultiPaxos, Raft};
@@ -23,10 +27,12 @@ const ROUND_TRIP_MS: [[u64; SITES]; SITES] = [
     [110, 160, 30, 0, 200],
     [150, 100, 190, 200, 0],
 ];
-/// Each connection sends one command in turn, so a static leader meets the exact mixture in this many seconds.
+/// The seconds in which every connection sends one command. With a fixed leader, a measurement of this length
+/// sees each site's exact share of the load.
 const CYCLE_S: u32 = 5;
 const CONNECTIONS: usize = 100;
 
+/// A stretch of time with a constant load and network.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Segment {
     seconds: u32,
@@ -36,6 +42,7 @@ struct Segment {
     slow: Option<usize>,
 }
 
+/// One node's state of adaptation.
 #[derive(Default)]
 struct Controller {
     links: Links,
@@ -62,7 +69,8 @@ fn summary(values: impl Iterator<Item = f64>) -> String {
 }
 
 impl Model<'_> {
-    /// Returns the mean latency.
+    /// Runs for `seconds`, calls `each_period` after every period of adaptation, and returns the mean
+    /// latency.
     fn measure(&mut self, seconds: u32, mut each_period: impl FnMut(&mut Self)) -> f64 {
         self.generator.reset();
         for _ in 0..4 * seconds {
@@ -73,6 +81,7 @@ impl Model<'_> {
         self.generator.latencies.mean()
     }
 
+    /// Sets the load and the links of a segment.
     fn enter(&mut self, Segment { busiest: (site, percent), slow, .. }: Segment) {
         for at in 0..CONNECTIONS {
             self.entries[at] = if at < percent { site } else { (site + 1 + at % (SITES - 1)) % SITES };
@@ -135,7 +144,8 @@ impl Model<'_> {
     }
 }
 
-/// The mean latency of each segment.
+/// Runs the segments with `leader` as the first leader, and returns the mean latency of each. With `adapts`,
+/// the leadership may move.
 fn over_wan(seed: u64, segments: &[Segment], leader: usize, adapts: bool) -> Vec<f64> {
     let wan = Some(Link { latency: Duration::from_millis(200), ..Link::default() });
     let (rate, calibration) = (Some(CONNECTIONS as u64 / u64::from(CYCLE_S)), Calibration::default());
@@ -173,7 +183,11 @@ fn over_wan(seed: u64, segments: &[Segment], leader: usize, adapts: bool) -> Vec
     segments.iter().map(run).collect()
 }
 
-/// The mean latency with adaptation, and that of the default, the best static leader and the oracle.
+/// Runs `count` segments of `seconds` each, in which a changing site has `percent` of the writes. With
+/// `slows`, the first leader's site is slow in the second segment.
+///
+/// Returns four mean latencies: with adaptation, with the first leader throughout, with the best fixed
+/// leader, and with the best leader for each segment (the oracle).
 fn compare(seed: u64, (count, seconds, percent): (usize, u32, usize), slows: bool) -> [f64; 4] {
     let mut prng = Prng::from_seed(seed);
     let [first, mut site] = [(); 2].map(|()| prng.below(SITES as u64) as usize);
@@ -221,7 +235,7 @@ fn full_tier_floors_hold_for_leaders() {
     assert!(misses.is_empty(), "{misses:?}");
 }
 
-/// The mean latency of a closed loop, with a fixed setting or with the bandit.
+/// The mean latency with the batching setting `fixed`, or with the bandit for `None`.
 fn batched(seed: u64, setup: &Setup, fixed: Option<usize>) -> f64 {
     let calibration = Calibration::default();
     let mut model =
@@ -229,7 +243,7 @@ fn batched(seed: u64, setup: &Setup, fixed: Option<usize>) -> f64 {
     model.nodes.iter().for_each(|node| node.partitions[0].tuning.batching.store(fixed.unwrap_or(0), Relaxed));
     model.advance(model.begins, Duration::from_secs(1), 0);
     if let Some(setting) = fixed {
-        // The plain rule is the reference, so it runs as long as the bandit.
+        // Setting 0, the default rule, is the reference, so it runs as long as the bandit.
         return model.measure(if setting == 0 { 60 } else { 3 }, |_| ());
     }
     let mut tuners = Vec::from_iter(model.nodes.iter().map(|_| Tuner::default()));

@@ -1,5 +1,5 @@
-//! Models the threads of a shard besides the replica's. Each has its own core, and does its jobs in their
-//! order of arrival.
+//! Models the threads of a shard besides the replica's, its *helpers*. Each has its own core, runs some
+//! *roles* (stages of the pipeline), and does its jobs in their order of arrival.
 //!
 //! An input passes these threads before the replica's turn, and an output after it. So they work in parallel
 //! with the replica, and the busiest thread bounds the throughput.
@@ -18,6 +18,7 @@ pub(super) struct Job {
     path: &'static [Role],
     /// Its work, by role.
     us: [f64; ROLES],
+    /// The event that follows the last role.
     then: Event,
 }
 
@@ -49,7 +50,8 @@ impl Model<'_> {
         let outputs: [(&[Role], Turn); 3] = [
             (&[Role::Seal, Role::Tx], Turn { frames: turn.frames, ..Turn::default() }),
             (&[Role::Log], Turn { write: turn.write, ..Turn::default() }),
-            // A batch's signature is counted when it commits.
+            // This path includes `open`, because the model counts the check of a batch's signature only when
+            // the batch commits.
             (&[Role::Open, Role::Store, Role::Reply], Turn { pipelines: turn.pipelines, ..Turn::default() }),
         ];
         for (path, output) in outputs {
@@ -66,7 +68,9 @@ impl Model<'_> {
         let part_us = self.layout.part_us(*role, job.us[*role as usize]);
         for thread in owners.iter().copied().filter(|it| *it != self.layout.replica && 0.0 < part_us) {
             let helper = &mut self.helpers[shard][thread];
-            // A busy thread takes the job in its next turn. In reality only one of a role's threads gets it, and is woken.
+            // Only a sleeping thread costs an extra turn, because a busy one takes the job in its next turn
+            // anyway. In reality only one of a role's threads gets the job and is woken, so divide that cost
+            // among them.
             let is_asleep = helper.free_at <= self.now;
             let turns = f64::from(is_asleep) * self.layout.turn_share(thread) / owners.len() as f64;
             self.work.turn += turns;

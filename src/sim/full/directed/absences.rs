@@ -1,4 +1,5 @@
-//! A node is away with writes that only it has, while the operator removes it, resizes a class or drops one.
+//! Scenarios in which a node is away with writes that only it has, while the operator removes it, resizes a
+//! class or drops one.
 
 use super::operations::world_with;
 use crate::full::World;
@@ -10,6 +11,7 @@ use quorate_consensus::ProtocolKind;
 use quorate_control::members::{ClassChange, Request};
 use quorate_core::base::GroupId;
 
+/// The index of the absent node.
 const AWAY: usize = 3;
 const GROUP: GroupId = GroupId(2);
 
@@ -17,7 +19,8 @@ fn world(protocol: ProtocolKind) -> World {
     world_with(4, Definition::new("a", protocol, "a:"))
 }
 
-/// The node's last writes reach no other node, so that the operator needs no flag.
+/// Lets the node take writes that reach no other node, and stops it. The others do not know of these writes,
+/// so the operator needs no flag to accept their loss.
 fn write_and_stop(world: &mut World) {
     world.network.split(1 << AWAY);
     for _ in 0..10 {

@@ -16,7 +16,7 @@ fn job(number: usize) -> String {
     format!("{number:04}").repeat(250)
 }
 
-/// A queue of about twelve times the cache.
+/// A cluster with a list of about twelve times the cache's size.
 fn with_queue(protocol: ProtocolName) -> Run {
     let mut run = Run::with(protocol, 30, |_| ());
     for node in 0..NODES {
@@ -35,7 +35,8 @@ fn expect(run: &mut Run, command: &str, expected: &str) {
     hold!(PROGRESS, reply.as_deref() == Some(expected), "{command:.30} gives {reply:.60?}");
 }
 
-/// A store that waits for itself never runs out of work, which would make each simulated millisecond take very long.
+/// Runs the cluster, and fails if a node is busy for 10 ms in a row. A store that waits for itself never runs
+/// out of work, which would make each simulated millisecond take very long.
 fn run_without_spinning(run: &mut Run, milliseconds: usize) {
     let mut busy_ms = 0;
     for _ in 0..milliseconds {

@@ -1,4 +1,5 @@
-//! Nodes repair their logs from each other, and a cluster whose disks are full can still read and delete.
+//! Tests that nodes repair their logs from each other, and that a cluster whose disks are full can still read
+//! and delete.
 
 use super::storage::{NODES, Run};
 use crate::full::damage::DiskDamage;
@@ -55,7 +56,8 @@ fn damaged_snapshots_and_values_come_from_peers() {
     }
 }
 
-/// The canary: a node that treats its first damaged entry as the end of its log.
+/// Tests the checkers: this imitates nodes that treat their first damaged entry as the end of their log,
+/// which must be reported.
 #[test]
 fn truncating_at_the_first_damaged_entry_is_noticed() {
     let mut run = repairing(Raft, 1000);
@@ -111,7 +113,8 @@ fn full_disks_refuse_only_what_adds_data() {
     }
 }
 
-/// An idle group of the same log would otherwise keep all its segments.
+/// The group must compact its log past the damaged entry. Otherwise an idle group would keep all segments of
+/// the shared log.
 #[test]
 fn a_damaged_entry_below_a_snapshot_leaves_the_log() {
     let mut run = Run::with(Raft, 30, |swarm| (swarm.repairs, swarm.raft.snapshot_keep) = (true, 1000));

@@ -21,7 +21,8 @@ use super::messages::Carried;
 use super::{GroupMix, Swarm};
 use quorate_catalog::Definition;
 
-/// Nodes without faults and without connected clients, whose messages the world carries.
+/// The settings for nodes without faults and without connected clients. The simulator delivers their messages
+/// itself, bypassing the connections.
 pub(super) fn swarm(nodes: usize, classes: Vec<Definition>) -> Swarm {
     let mut swarm = Swarm::calm(nodes);
     (swarm.clients, swarm.carried, swarm.skew_ms) = (0, Some(Carried::All), 1);

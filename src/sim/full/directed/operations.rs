@@ -100,7 +100,7 @@ pub fn resizes_during_transfers() {
     let mut world = bank(ProtocolKind::Raft);
     world.operators[0].operations = &[Operation::Resize, Operation::Resize, Operation::Backup];
     for _ in 0..3000 {
-        // These writers ignore the pause, like a node that has not heard of it.
+        // These writers ignore the resize's pause of writes, like a node that has not heard of it.
         if world.catalog().resize().is_some_and(|it| it.phase != Phase::Switched) {
             (1..=4).for_each(|group| world.count(1, GroupId(group), None));
         }

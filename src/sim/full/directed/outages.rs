@@ -1,4 +1,5 @@
-//! One partition of five loses its quorum while a transaction is open.
+//! Tests that other keys stay available when one partition of five loses its quorum while a transaction is
+//! open.
 
 use super::operations::world_with;
 use crate::full::World;
@@ -20,10 +21,13 @@ const INCREMENTS: &str = "EVAL return(redis.call('INCR',KEYS[1])+redis.call('INC
 struct Outage {
     world: World,
     class: Class,
-    /// A member of `broken`.
+    /// The node that clients use. It is a member of `broken`, and stays up.
     node: usize,
+    /// The two nodes that fail.
     lost: [usize; 2],
+    /// The partition that loses its quorum.
     broken: GroupId,
+    /// The partitions that keep theirs.
     healthy: Vec<GroupId>,
 }
 
@@ -46,6 +50,7 @@ impl Outage {
         Outage { world, class, node, lost: [first, last], broken, healthy }
     }
 
+    /// A key in the broken partition, and one in each of two healthy ones.
     fn keys(&self, name: &str) -> [String; 3] {
         [self.broken, self.healthy[0], self.healthy[1]].map(|group| key_in(&self.class, group, name))
     }
@@ -57,6 +62,7 @@ impl Outage {
         self.world.turn(self.node);
     }
 
+    /// Runs a command, and requires a successful reply within `ANSWERED_WITHIN_MS`.
     fn expect(&mut self, coordination: Option<Coordination>, command: &str) {
         let (body, world) = (encode(&[command]), &mut self.world);
         match coordination {

@@ -1,8 +1,9 @@
-//! A class is replaced with its backup while the command, a node or all nodes are killed. A quarter of the runs of `--operations` end
-//! with such a cluster. It adds one property:
+//! Scenarios in which a class is replaced with its backup while the command, a node or all nodes are killed.
+//! A quarter of the runs of `--operations` end with one. They add one property:
 //!
-//! - `restores are all or nothing`: No reader sees a mix of old and restored keys, or old keys after restored ones. The class serves
-//!   again without an operator. A command that reports its outcome has had that outcome, and a repeated one succeeds.
+//! - `restores are all or nothing`: No reader sees a mix of old and restored keys, or old keys after restored
+//!   ones. The class serves again without an operator. A command that reports its outcome has had that
+//!   outcome, and a repeated one succeeds.
 
 use super::operations::world_with;
 use crate::full::World;
@@ -29,8 +30,8 @@ use std::time::Duration;
 const ATOMIC: &str = "restores are all or nothing";
 const CLASS: &str = "restored";
 const NODES: usize = 4;
-/// The backup lacks the first key, and the last one was deleted from the class after the backup. Each
-/// partition takes several chunks.
+/// The number of keys. The backup lacks the first key, and the last one was deleted from the class after the
+/// backup. Each partition takes several chunks.
 const KEYS: usize = 24;
 const VALUE_BYTES: usize = 5000;
 const WAIT: Duration = Duration::from_secs(10);
@@ -39,6 +40,7 @@ const DOWN_MS: u64 = 1500;
 /// What goes wrong, and when.
 #[derive(Clone, Copy, Debug)]
 struct Fault {
+    /// The fault strikes `delay_ms` after the restore has reached this phase.
     phase: Phase,
     delay_ms: u64,
     kills_command: bool,
@@ -46,6 +48,7 @@ struct Fault {
     crashes: usize,
 }
 
+/// The two states of the class: before the restore, and as in the backup.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Keys {
     Old,
@@ -69,7 +72,9 @@ struct Run {
     /// When the fault is due, and when the crashed nodes start again.
     due_at: Option<u64>,
     start_at: Option<u64>,
+    /// The process of the operator's command.
     command: Option<u64>,
+    /// The newest state that any read has shown.
     newest_seen: Keys,
 }
 
@@ -125,7 +130,8 @@ impl Run {
         }
     }
 
-    /// `None` unless the group has answered.
+    /// Runs commands at a node and group, and returns their replies. `None` if the batch or any command has
+    /// failed.
     fn call(
         &mut self,
         to: (usize, GroupId),

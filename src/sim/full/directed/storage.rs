@@ -23,8 +23,10 @@ pub(super) struct Run {
     prng: Prng,
     /// By key, the last acknowledged version and those that may have taken effect since.
     versions: Vec<Vec<u64>>,
+    /// The last version written to any key.
     written: u64,
-    /// The cold reads and moved bytes of past incarnations.
+    /// The values read from disk, and the bytes that garbage collection has moved, in the nodes' earlier
+    /// runs.
     counts: [u64; 2],
 }
 
@@ -103,7 +105,7 @@ impl Run {
 
     pub fn load(&mut self, rounds: usize) {
         for _ in 0..rounds {
-            // Some keys are rarely written, so their values are moved.
+            // Skew the keys. Some are then rarely written, so garbage collection has to move their values.
             let key = self.prng.below(KEYS as u64).min(self.prng.below(KEYS as u64)) as usize;
             self.write(key * key / KEYS);
             let key = self.prng.below(KEYS as u64) as usize;
@@ -111,6 +113,7 @@ impl Run {
         }
     }
 
+    /// Injects one of three faults in turn: a crash, a crash of all nodes, or a full disk.
     fn harm(&mut self, round: usize) {
         let node = self.prng.below(NODES as u64) as usize;
         match round % 3 {
@@ -135,6 +138,7 @@ impl Run {
         hold!(REPAIRED, is_repaired, "{}", self.world.standing());
     }
 
+    /// Crashes all nodes, and checks every key.
     pub fn finish(&mut self) {
         (0..NODES).for_each(|node| self.crash(node));
         for key in 0..KEYS {

@@ -17,6 +17,7 @@ type Undo = Vec<(PathBuf, Option<Inode>)>;
 #[derive(Clone, Default)]
 pub(super) struct Directories {
     created: SortedSet<PathBuf>,
+    /// For each directory, the changes of its entries since its last sync.
     unsynced: SortedMap<PathBuf, Vec<Undo>>,
     /// Unlinked files whose memory is not freed yet.
     unlinked: Vec<Inode>,
@@ -90,7 +91,7 @@ struct State {
     short_reads: u64,
     prng: Prng,
     renamed: Vec<PathBuf>,
-    /// The disk of the log, while a repair may need it.
+    /// The log's disk, which a repair reaches through this file system too.
     log: Option<Files>,
 }
 
@@ -118,7 +119,7 @@ impl Files {
         Mounted { files: self.clone(), home: disk, _mount: fs::mount(Rc::new(self.clone())) }
     }
 
-    /// Runs `work` with the directories of the logs on `disk`.
+    /// Runs `work`, during which the paths of the logs refer to `disk`.
     pub fn with_log<T>(&self, disk: &mut Disk, work: impl FnOnce() -> T) -> T {
         let log = lock(&self.0).log.get_or_insert_with(|| Files::new(0, 0)).clone();
         std::mem::swap(&mut lock(&log.0).disk, disk);

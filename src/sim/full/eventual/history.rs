@@ -1,5 +1,6 @@
-//! [`History`] records what clients have written to some keys, and checks a replica against that. It is
-//! independent of dots, versions and tombstones.
+//! [`History`] records what clients have written to some keys of an eventually consistent group, and checks a
+//! replica against that. It does not use the replica's own metadata for merging, such as versions and
+//! tombstones.
 //!
 //! Each batch first reads a set and then adds its own number to it. The set therefore shows which operations
 //! a replica has, and the reply shows which ones an operation has seen.
@@ -79,6 +80,7 @@ impl History {
     pub fn acknowledged(&self) -> Operations {
         self.seen.iter().enumerate().map(|(number, seen)| Operations::from(seen.is_some()) << number).sum()
     }
+    /// The operations that were first seen at one of these nodes.
     pub fn written_at(&self, nodes: NodeSet) -> Operations {
         self.origins.iter().filter(|(node, _)| nodes.contains(**node)).map(|(_, own)| own).sum()
     }
@@ -117,7 +119,9 @@ impl History {
         self.seen[later].is_some_and(|seen| has(seen, earlier))
     }
 
-    /// The command that reads a target, and its legal replies at a replica with these operations. `None` if the reply to one was lost.
+    /// The command that reads a target, and its legal replies at a replica with the operations `shown`.
+    /// Returns `None` if one of the target's operations was not acknowledged, because what it has seen is
+    /// then unknown.
     fn expect(
         &self,
         target: Target,
@@ -150,7 +154,8 @@ impl History {
                 (format!("SISMEMBER {prefix}set {member}"), vec![u8::from(!live.is_empty()).to_string()])
             }
             Target::Counter(key) => {
-                // A late increment can count as overwritten by a deletion that has not seen it.
+                // An increment that arrived after its node's removal can count as overwritten by a deletion
+                // that has not seen it.
                 let optional =
                     if known().any(|(_, effect)| effect == Effect::Remove) { self.late } else { 0 };
                 let mut sums = SortedSet::from([None::<i64>]);

@@ -1,6 +1,9 @@
-//! The clients of eventual groups, and their checks. After each turn, `history` checks a replica for
-//! causality and for the values that its writes imply. After the faults, the replicas must converge, quiesce,
-//! keep no tombstone, and have all acknowledged writes.
+//! The clients of eventually consistent groups, and their checks. After each turn, `history` checks a replica
+//! for causality and for the values that its writes imply. After the faults, the replicas must converge,
+//! quiesce, keep no tombstone, and have all acknowledged writes.
+//!
+//! A *dot* identifies a write by its node and a counter. An *update* carries writes to the other replicas. A
+//! *renewal* extends or removes a key's time to live.
 
 mod history;
 
@@ -43,6 +46,7 @@ pub(super) struct Eventual {
     pub histories: Vec<History>,
     /// By node and history: the applied slot and the operations at the last check.
     checked: SortedMap<(usize, usize), (u64, Operations)>,
+    /// The digest of each update that was sent, by group and the dot of its last write.
     updates: SortedMap<(GroupId, Dot), Digest>,
     /// Each group's key that is about to expire.
     pub expiring: SortedMap<GroupId, String>,
@@ -64,6 +68,8 @@ impl Eventual {
         })
     }
 
+    /// Handles the replies to a batch of `write_eventual`: records which operations it has seen, and a
+    /// successful renewal.
     pub fn answer(&mut self, Call { history, number, renews }: Call, replies: &[String]) {
         let [seen, added, reply] = replies else { return };
         if added == "1" {
@@ -78,6 +84,7 @@ pub(super) fn statistics(store: &Store) -> Statistics {
     applier.machine().merge_statistics().expect("the group is eventual")
 }
 
+/// Draws a write. Returns the command and its effects, from which the expected values are computed.
 fn draw_write(prng: &mut Prng, prefix: &str, number: usize) -> (String, Vec<(Target, Effect)>) {
     let (key, element, by) = (prng.below(STRINGS), prng.below(ELEMENTS), prng.below(9) as i64 - 2);
     let all =
@@ -169,7 +176,8 @@ impl World {
                 eventual.rebuilt.insert(id(node));
             }
         }
-        // A replay must repeat each update exactly, because some replicas have the original.
+        // After a restart, replaying the log must produce each update exactly as before, because some
+        // replicas have the original.
         for (group, Packet(body)) in packets {
             if let Some(Message::Update(update)) = Message::decode(body.bytes()) {
                 let first = eventual.updates.entry((*group, update.last)).or_insert(body.digest());

@@ -28,14 +28,16 @@ const RESTORED_NODES: usize = 4;
 pub(super) struct Acknowledged {
     /// Reports the violation of a property.
     pub violate: fn(String) -> !,
+    /// Each counter's group, key, and highest acknowledged value.
     counters: Vec<(GroupId, String, Slot)>,
+    /// Each history of an eventually consistent group, with its acknowledged operations.
     histories: Vec<(History, Operations)>,
 }
 
 /// The data from which a new cluster is created.
 pub(super) enum Source {
     File(Vec<u8>),
-    /// The survivors' snapshots, by old group id.
+    /// The snapshots that `force-new-cluster` has recovered from the surviving nodes, by old group id.
     Survivors(Manifest, Vec<(GroupId, Vec<u8>)>),
 }
 
@@ -67,6 +69,7 @@ impl Acknowledged {
 }
 
 impl Backup {
+    /// Loads the source, and calls `install` with the state of each group under its new id.
     fn read(&self, seeder: &Seeder, mut install: impl FnMut(GroupId, &mut Imported)) {
         let file = match &self.source {
             Source::File(file) => file,
@@ -148,8 +151,9 @@ impl World {
         self.check_source((&taken.header.manifest, Source::File(file)), (unreached, &missing), acknowledged);
     }
 
-    /// Checks a source. It may lack the eventual writes of the nodes in `unreached`, and the `missing`
-    /// groups.
+    /// Checks that a backup or forced cluster has the acknowledged writes and no partial transfer, and keeps
+    /// it for the restore at the end. It may lack the eventually consistent writes of the nodes in
+    /// `unreached`, and the `missing` groups.
     pub(super) fn check_source(
         &mut self,
         (manifest, source): (&Manifest, Source),
@@ -162,7 +166,8 @@ impl World {
             history.clone_from(now);
         }
         let mut classes = restore::definitions(manifest, RESTORED_NODES).expect("every class fits");
-        // A cache is restored without its policy, and would refuse writes.
+        // Remove the quotas if the run evicts keys. A class is restored without its eviction policy, and
+        // would refuse writes when full.
         classes.iter_mut().filter(|_| self.large.may_evict).for_each(|class| class.memory_max = None);
         let mut swarm = self.swarm.clone();
         swarm.heal();

@@ -53,7 +53,8 @@ pub(super) struct Terminal {
 }
 
 impl Command {
-    /// The only class whose named nodes are binding. Random runs lose one node after another, and need healing to refill their classes.
+    /// The name of the only class that must stay on the nodes named at its creation. Other classes may move,
+    /// because random runs lose one node after another, and need healing to refill their classes.
     pub const CONFINED_CLASS: &str = "confined";
 
     pub fn name(&self) -> &'static str {
@@ -135,7 +136,7 @@ impl Command {
             }
             Command::AddSpare(new) => {
                 let notes = spares::add(&control, new).await.map_err(interrupted)?;
-                // The command says that it must be repeated after the other operator's change.
+                // This note means that the command must be repeated after the other operator's change.
                 if let Some(message) = notes.into_iter().find(|note| note.contains("is unfinished")) {
                     return Err(interrupted(Failure { kind: Kind::ServerError, message }));
                 }
@@ -145,7 +146,9 @@ impl Command {
                 env::sleep(WAIT / 2).await;
                 for address in addresses {
                     let client = env::Client::new(address, WAIT / 8, Some(control.token.clone()));
-                    // An incident alerts once, but its reason can change afterwards.
+                    // Report a warning if healing has raised an alert and now waits for `--accept-data-loss`.
+                    // Ask for the current reason separately, because an incident alerts only once, and its
+                    // reason can change afterwards.
                     if client
                         .get("/audit?local&after=0")
                         .await

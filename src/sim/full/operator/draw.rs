@@ -45,7 +45,8 @@ impl World {
     pub(super) fn duty(&mut self, operator: usize) -> Option<Command> {
         let catalog = self.catalog();
         if self.operators[operator].operations == [Operation::Groups] {
-            // A version whose publication timed out may commit after its operator has given up.
+            // Drop an unfinished class that no operator works on. A catalog whose publication timed out may
+            // commit after its operator has given up.
             let is_owned = |name| {
                 let mut commands = self.operators.iter().flat_map(|other| &other.command);
                 commands.any(|command| matches!(command, Command::Groups(request) if request.name() == name))
@@ -56,7 +57,8 @@ impl World {
         }
         let newest = catalog.sections.operations.first().filter(|operation| !operation.is_undo);
         Some(Command::Submit(match newest.map(|operation| operation.change.clone()) {
-            // Only the original request yields a new node's epoch certificates.
+            // Repeat the original request rather than resuming it, because only that yields the epoch
+            // certificates with which the new node starts.
             Some(NodeChange::Add(new, role)) if self.is_out(new.member.id) => Request::Add(new, role),
             Some(NodeChange::Replace(old, new)) if self.is_out(new.member.id) => Request::Replace(old, new),
             _ if !catalog.unfinished().is_empty() => Request::Resume,
@@ -129,7 +131,8 @@ impl World {
             [self.prng.below(4) as usize]
     }
 
-    /// A replica set of a class of the configuration.
+    /// A random class of the configuration other than the default one. If its partitions have different sets
+    /// of members, one of those sets.
     fn any_class(&mut self) -> Option<Class> {
         let (catalog, genesis) = (self.catalog(), self.groups.as_ref()?.genesis.clone());
         match catalog.sets_of(catalog.named(&self.any_of(&genesis.classes[1..])?.name)?) {

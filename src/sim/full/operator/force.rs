@@ -23,7 +23,8 @@ const COMPLETE: &str = "a forced cluster is complete";
 
 type Snapshots = Vec<(GroupId, Vec<u8>)>;
 
-/// The returned set holds the nodes whose eventual writes the command reports as lost.
+/// Recovers the manifest and a snapshot of each group from the nodes' files. The returned set holds the nodes
+/// whose eventually consistent writes the command reports as lost.
 fn recover(configs: &[Resolved], sizes: &Sizes) -> Result<(Manifest, Snapshots, NodeSet), RunError> {
     let survivors = configs.iter().map(|config| Survivor::open_unlocked(config, sizes));
     let mut survivors = survivors.collect::<Result<Vec<_>, _>>()?;

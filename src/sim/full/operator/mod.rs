@@ -50,10 +50,11 @@ pub(super) struct Operator {
     attempt: Option<Attempt>,
     /// Why the last attempt has failed.
     pub failure: String,
-    /// A step of an interrupted command may yet take effect.
+    /// Whether a step of an interrupted command may yet take effect.
     has_stray_steps: bool,
-    /// The class that it has requested, until it drops the class, and when clients begin to use the prefix.
+    /// The class that it has requested, until it drops the class.
     class: Option<Definition>,
+    /// When clients begin to use that class's prefix.
     use_at: Option<u64>,
     /// The names of the commands that have succeeded.
     completed: SortedSet<&'static str>,
@@ -64,11 +65,15 @@ struct Attempt {
     /// The operator's command, or one that resumes or cancels it.
     command: Command,
     process: u64,
+    /// The flags and results that the process shares with the simulator.
     terminal: Rc<Terminal>,
+    /// When the process is killed.
     dies_at: Option<u64>,
+    /// The membership and the catalog at the start.
     before: (Membership, Arc<Catalog>),
     /// Nothing else can change the membership or the catalog during this attempt.
     is_alone: bool,
+    /// The writes acknowledged before the start, which a backup must contain.
     acknowledged: Acknowledged,
 }
 
@@ -154,6 +159,8 @@ impl World {
         self.plan_within(pause_us, Event::Operator { index });
     }
 
+    /// Starts a process for the operator's next command: a repeated one, a required one (`duty`), or a random
+    /// one. Instead of repeating a command, it may resume or cancel the unfinished change.
     fn begin_attempt(&mut self, index: usize) {
         self.tend_nodes();
         let (before, pending) =
@@ -201,6 +208,8 @@ impl World {
             Some(Attempt { command, process, terminal, dies_at, before, is_alone, acknowledged });
     }
 
+    /// Polls a running attempt: starts the node that it has admitted, handles its result, or kills it when
+    /// that is due.
     fn watch(&mut self, index: usize, attempt: Attempt) {
         if let Some(((certificates, catalog), new)) =
             attempt.terminal.charter.take().zip(attempt.command.joiner())
@@ -242,7 +251,8 @@ impl World {
         );
     }
 
-    /// Returns the operator's next command.
+    /// Checks a failed attempt. Returns the operator's next command, which is the same one if it is to be
+    /// repeated.
     fn failed(
         &mut self,
         index: usize,
@@ -259,12 +269,14 @@ impl World {
                 self.operators[index].class = None;
                 return None;
             }
-            // The first Byzantine-tolerant class needs every node.
+            // While healing, keep trying unless a node is lost, because the first Byzantine-tolerant class
+            // cannot be created without every node.
             let may_give_up = !self.is_healing || !self.lost().is_empty();
             let gives_up = is_invalid || may_give_up && self.prng.chance(1, 4);
             return gives_up.then(|| self.drop_own_class(index)).flatten().or(Some(command));
         }
-        // A primary hands over only to the next one, and a Byzantine one need not take over.
+        // Undo a drain that cannot finish. A primary hands over only to the next one, and a Byzantine one
+        // need not take over.
         if let Command::Submit(Request::Drain { node, undo: false }) = command
             && !self.byzantine.is_empty()
             && failure.message.contains("still leads")
@@ -282,7 +294,7 @@ impl World {
         must_succeed.then_some(command)
     }
 
-    /// Returns the operator's next command.
+    /// Checks that a successful attempt has had its effect. Returns the command that must follow it, if any.
     fn succeeded(&mut self, operator: usize, attempt: Attempt, done: Done) -> Option<Command> {
         let command = attempt.command.clone();
         self.members.used.extend(command.joiner().map(|new| new.member.id));
@@ -310,9 +322,9 @@ impl World {
                 victim.into_iter().for_each(|node| self.destroy(node));
                 next = self.members.needs_healing().then_some(Command::AwaitHealing);
             }
-            // Automatic healing leaves a known data loss to the operator.
+            // Stop waiting: automatic healing leaves a known data loss to the operator.
             Command::AwaitHealing if self.eventual.is_only_at(self.lost()) => return None,
-            // It also does so, with an alert, if an unresponsive host may have accepted writes.
+            // Healing also stops, with an alert, if an unresponsive host may have accepted writes.
             Command::AwaitHealing
                 if matches!(done, Done::Warned)
                     && self.lost().iter().any(|node| self.outside[index(node)].was_silent) =>

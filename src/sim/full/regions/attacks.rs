@@ -1,5 +1,6 @@
 //! A Byzantine region. It either runs twice, as in Twins (Bano et al., 2021), or runs one of the PBFT attacks
-//! on the overlay. Each false message may come from any of its nodes.
+//! on the *overlay*, the PBFT group whose replicas are the regions. Each false message may come from any of
+//! its nodes.
 
 use crate::byzantine::{Attack, PbftAttackers};
 use crate::full::event::Event;
@@ -49,7 +50,8 @@ impl World {
         self.regions.byzantine = Some(Byzantine::Twinned([u64::MAX; 2]));
     }
 
-    /// A twin has no connections, because a handshake would expose it.
+    /// Whether a node belongs to the second copy of a twinned region. Such a node has no connections, because
+    /// a handshake would expose it.
     pub(in crate::full) fn is_twin(&self, node: usize) -> bool {
         self.nodes[node].index != node
     }
@@ -104,10 +106,12 @@ impl World {
         (fate == MessageFate::Pass).then_some(outgoing)
     }
 
-    /// The two copies never communicate, and each reaches only its assigned regions.
+    /// Delivers a message in a run with a twinned region. The two copies never communicate, and each reaches
+    /// only its assigned regions.
     fn send_among_twins(&mut self, from: usize, outgoing: &Outgoing, audiences: [u64; 2]) {
         if let Some(instance) = self.nodes[from].instance.as_ref().filter(|_| self.is_twin(from)) {
-            // A replica that believes that it has no links does not lead.
+            // Pretend that the twin's links are up, because a replica that believes that it has no links does
+            // not lead.
             instance.peers[0].values().for_each(|peer| peer.level.set(level::NEWEST));
         }
         for to in 0..self.nodes.len() {
@@ -125,7 +129,8 @@ impl World {
         }
     }
 
-    /// Sends over `link`, or else to all nodes of the addressed region.
+    /// Sends an attacker's message between the two nodes of `link`, or else from a random Byzantine node to
+    /// all nodes of the addressed region.
     fn send_false(&mut self, link: Option<(usize, usize)>, group: GroupId, send: &Outbound) {
         let own = self.nodes_of(index(send.from));
         let any = own[self.prng.below(own.len() as u64) as usize];
@@ -135,7 +140,8 @@ impl World {
             let outgoing = |message| Outgoing { to: id(to), group, message };
             self.transmit(from, to, outgoing(send.message.clone()), send.after.as_nanos() as u64);
             if self.prng.chance(1, 50) {
-                // A node that believed this would follow a leader of another region.
+                // Also forge a Raft heartbeat. A node that believed it would follow a leader of another
+                // region.
                 let forged = raft::Message::Heartbeat { term: Term(1 << 20), commit: Slot::ZERO, round: 0 };
                 self.transmit(any, to, outgoing(forged.into()), 0);
             }

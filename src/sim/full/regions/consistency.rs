@@ -1,5 +1,6 @@
-//! Checks that a region never contradicts itself: whichever nodes represent it, its messages to other regions
-//! are those of one correct PBFT replica.
+//! Checks that a region never contradicts itself. In hierarchical consensus, each region acts as one PBFT
+//! replica, through its current Raft leader. Whichever nodes lead it, its messages to other regions must be
+//! those of one correct replica.
 
 use crate::violation::hold;
 use quorate_core::base::{Digest, NodeId, Slot, SortedMap, View};
@@ -30,6 +31,7 @@ impl Consistency {
         Consistency { window, digests: SortedMap::new(), changes: SortedMap::new() }
     }
 
+    /// Checks a message that `region` sends to another. `is_local` tells whether a node is in that region.
     pub fn sent(&mut self, region: usize, message: &Message, is_local: impl Fn(NodeId) -> bool) {
         let of_entry = |entry: &Entry| Vote { digest: digest(entry), slot: entry.slot };
         let (statement, votes) = match message {
@@ -42,7 +44,8 @@ impl Consistency {
                 (Statement::Decided, entries.iter().map(of_entry).chain(votes.iter().copied()).collect())
             }
             Message::Checkpoint { vote, .. } => (Statement::Checkpoint, vec![*vote]),
-            // A replica also passes on the view-change of a primary that steps down.
+            // Check only the region's own view-changes. A replica also passes on that of a primary that steps
+            // down.
             Message::ViewChange(change) if is_local(change.node) => {
                 return self.changed_view(region, change);
             }

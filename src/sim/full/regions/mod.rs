@@ -1,4 +1,7 @@
-//! Regions: their faults, and the checks of hierarchical groups. Consecutive nodes are in different regions.
+//! Injects the faults of regions, and checks hierarchical groups. Consecutive nodes are in different regions.
+//!
+//! In a hierarchical group, each region runs Raft among its nodes. Its leader, the *representative*, acts for
+//! it in the *overlay*, a PBFT group whose replicas are the regions.
 
 mod attacks;
 mod consistency;
@@ -24,10 +27,12 @@ const ISOLATION: &str = "group-isolation";
 pub(super) struct Regions {
     pub group: Option<GroupId>,
     pub byzantine: Option<Byzantine>,
-    /// By the group's id in each era.
+    /// The checker of the regions' PBFT messages for each era (the period between two protocol switches), by
+    /// the group's id in that era.
     eras: SortedMap<GroupId, Consistency>,
     representatives: SortedSet<usize>,
-    /// For each node that began to represent its region, whether it lacked a state that it needs.
+    /// For each node that began to represent its region, whether its overlay replica lacked a state that it
+    /// needs.
     pub takeovers: Vec<bool>,
     /// For each node and state that it has fetched, whether the node was a representative.
     pub transfers: SortedMap<(usize, Slot), bool>,

@@ -95,8 +95,9 @@ impl Event<'_> {
     }
 }
 
-/// Splits the pair `[key value]` of an independent key. This is unambiguous: the value of a read or write is
-/// never a vector, and that of a compare-and-set is a vector of two scalars.
+/// Splits the pair `[key value]`, with which Jepsen's `independent` workloads name a key. This is
+/// unambiguous: the value of a read or write is never a vector, and that of a compare-and-set is a vector of
+/// two scalars.
 fn independent(verb: Verb, value: &Form) -> (Option<String>, &Form) {
     let Form::Sequence(pair) = value else { return (None, value) };
     let [key, inner] = &pair[..] else { return (None, value) };
@@ -310,12 +311,16 @@ fn code_point(chars: &mut impl Iterator<Item = (usize, char)>) -> Result<char, S
 /// size of one event.
 #[derive(Default)]
 struct Parser {
+    /// The open brackets, each with the forms read inside it so far.
     stack: Vec<(char, Vec<Form>)>,
+    /// Whether the input is one value, so that a top-level list is returned whole.
     is_value: bool,
+    /// The size of the current event so far.
     bytes: usize,
 }
 
 impl Parser {
+    /// Consumes a token. Returns a form once an event or the value is complete.
     fn push(&mut self, token: Token) -> Result<Option<Form>, String> {
         let form = match token {
             Token::Open(bracket) => {
@@ -338,6 +343,7 @@ impl Parser {
         self.place(form)
     }
 
+    /// Returns a finished form if it is at the top level, and otherwise adds it to the enclosing one.
     fn place(&mut self, form: Form) -> Result<Option<Form>, String> {
         let depth = self.stack.len();
         let in_list = !self.is_value && depth == 1 && self.stack[0].0 != '{';

@@ -22,7 +22,7 @@ pub fn line(builder: &mut Builder, text: &str, number: u64) -> Result<(), Format
         "" | ":timed-out" => edn::Form::Nil,
         text => edn::parse_one(text).map_err(|problem| FormatError::at(number, problem))?,
     };
-    let said = value != edn::Form::Nil || kind == ":ok";
+    let has_value = value != edn::Form::Nil || kind == ":ok";
     let event = edn::Event {
         process,
         kind: &kind[1..],
@@ -30,7 +30,7 @@ pub fn line(builder: &mut Builder, text: &str, number: u64) -> Result<(), Format
         key: None,
         value: &value,
         // A compare-and-set reports a failed comparison by echoing its arguments.
-        is_error: kind == ":fail" && !said,
+        is_error: kind == ":fail" && !has_value,
         time: None,
         line: number,
     };

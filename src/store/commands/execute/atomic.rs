@@ -44,26 +44,27 @@ pub(crate) fn run(
 ) {
     let savepoint = Savepoint::new(state);
     (state.entry.atomic.is_active, state.entry.atomic.has_written) = (true, op == Op::Exec);
-    let mut made = make_reply(state, body);
+    let mut built = make_reply(state, body);
     let Atomic { is_active, stop, has_written, .. } = &mut state.entry.atomic;
     let (stop, has_written) = (stop.take(), *has_written);
     *is_active = false;
-    // Only a write's reply is admitted by a rule on which all replicas agree, because its refusal changes the
-    // state.
+    // Apply the reply limit on which all replicas agree only if something was written, because only then does
+    // a refusal change the state.
     let stop =
-        stop.or_else(|| has_written.then(|| state.entry.reserve.admit_whole(made.bytes.len()).err())?);
+        stop.or_else(|| has_written.then(|| state.entry.reserve.admit_whole(built.bytes.len()).err())?);
     if let Some(cause) = stop {
         savepoint.undo(state);
-        made.bytes.clear();
-        write_error(&mut made, &CommandError::text(stopped(op, &cause.to_string())));
+        built.bytes.clear();
+        write_error(&mut built, &CommandError::text(stopped(op, &cause.to_string())));
     } else {
         state.table.keep_changes(savepoint.table);
-        if !has_written && replies.as_ref().is_some_and(|replies| !Reserve::fits(replies, made.bytes.len())) {
-            made.bytes.clear();
-            write_error(&mut made, &CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX });
+        if !has_written && replies.as_ref().is_some_and(|replies| !Reserve::fits(replies, built.bytes.len()))
+        {
+            built.bytes.clear();
+            write_error(&mut built, &CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX });
         }
     }
-    send_reply(state, made, replies);
+    send_reply(state, built, replies);
 }
 
 /// Like `run`, for a transaction that no limit can stop, or for this group's share of a transaction that
@@ -73,9 +74,9 @@ pub(crate) fn run_decided(
     replies: Option<&mut Replies>,
     body: impl FnOnce(&mut State, &mut Replies),
 ) {
-    let made = make_reply(state, |state, made| without_memory_limits(state, |state| body(state, made)));
-    state.entry.reserve.charge(made.bytes.len());
-    send_reply(state, made, replies);
+    let built = make_reply(state, |state, built| without_memory_limits(state, |state| body(state, built)));
+    state.entry.reserve.charge(built.bytes.len());
+    send_reply(state, built, replies);
 }
 
 fn without_memory_limits<R>(state: &mut State, body: impl FnOnce(&mut State) -> R) -> R {
@@ -93,25 +94,28 @@ fn without_memory_limits<R>(state: &mut State, body: impl FnOnce(&mut State) -> 
     result
 }
 
+/// Runs `body` with a reply buffer and a reply reserve of its own, so that the batch's other replies cannot
+/// affect it. Returns the buffer.
 #[inline]
 fn make_reply(state: &mut State, body: impl FnOnce(&mut State, &mut Replies)) -> Replies {
-    let mut made = std::mem::take(&mut state.entry.atomic.replies);
+    let mut built = std::mem::take(&mut state.entry.atomic.replies);
     let reserve = std::mem::replace(&mut state.entry.reserve, Reserve::WHOLE);
-    body(state, &mut made);
+    body(state, &mut built);
     state.entry.reserve = reserve;
-    made
+    built
 }
 
+/// Appends the built reply to `replies`, and keeps its buffer for reuse unless that has grown large.
 #[inline]
-fn send_reply(state: &mut State, mut made: Replies, replies: Option<&mut Replies>) {
+fn send_reply(state: &mut State, mut built: Replies, replies: Option<&mut Replies>) {
     if let Some(replies) = replies {
-        replies.bytes.extend_from_slice(&made.bytes);
-        replies.spent += made.spent;
+        replies.bytes.extend_from_slice(&built.bytes);
+        replies.spent += built.spent;
     }
-    if made.bytes.capacity() <= KEPT_BYTES_MAX {
-        made.bytes.clear();
-        made.spent = 0;
-        state.entry.atomic.replies = made;
+    if built.bytes.capacity() <= KEPT_BYTES_MAX {
+        built.bytes.clear();
+        built.spent = 0;
+        state.entry.atomic.replies = built;
     }
 }
 

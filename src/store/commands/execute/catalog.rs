@@ -69,7 +69,7 @@ pub(crate) struct Internal<'a> {
     pub group: GroupId,
     /// `None` in a store that belongs to no cluster.
     pub authority: Option<Authority>,
-    /// Whether the command came through the log.
+    /// Whether the command came through the log, and not as a read.
     pub may_write: bool,
 }
 
@@ -106,24 +106,25 @@ impl Internal<'_> {
         replies.ends.push(replies.bytes.len() as u32);
     }
 
+    /// Executes `SET`. Returns whether group 1 now holds the catalog.
     fn set(&self, state: &mut State) -> Result<bool, CommandError> {
         if self.group != GROUP_ONE {
             return Err(CommandError::Catalog("only group 1 holds it"));
         }
         let next = self.catalog()?;
-        let held = state.routing.catalog();
-        if held.is_some_and(|held| **held == next) {
+        let current = state.routing.catalog();
+        if current.is_some_and(|current| **current == next) {
             return Ok(true);
         }
         if Some(next.version) != state.routing.version.checked_add(1) {
             return Ok(false);
         }
-        if held.is_some_and(|held| !next.continues(held)) {
+        if current.is_some_and(|current| !next.continues(current)) {
             return Err(CommandError::Catalog("it redefines an existing or dropped group"));
         }
         let is_source =
             |catalog: &Catalog| catalog.resize().is_some_and(|resize| resize.from.start == GROUP_ONE.0);
-        if held.is_some_and(|held| is_source(held))
+        if current.is_some_and(|current| is_source(current))
             && !is_source(&next)
             && !next.is_owner(next.default_class())
         {
@@ -135,6 +136,7 @@ impl Internal<'_> {
         Ok(true)
     }
 
+    /// Executes `FENCE`. Returns whether the group now has the catalog's fences.
     fn fence(&self, state: &mut State) -> Result<bool, CommandError> {
         let catalog = self.catalog()?;
         let class = catalog.class_of(self.group).ok_or(CommandError::Catalog("it lacks this group"))?;
@@ -206,6 +208,7 @@ fn status(is_done: bool) -> Answer<'static> {
     Answer::Status(if is_done { "OK" } else { CONFLICT })
 }
 
+/// Installs a new routing, which holds the group's fences.
 fn replace(state: &mut State, routing: Routing) {
     // This group would not see a change to a watched key that another group now owns. Watches store only
     // hashes of keys, so all of them are dropped.

@@ -28,6 +28,7 @@ use std::cell::Cell;
 /// The most bytes that decoding a payload may allocate. Changing it needs a new feature level.
 const DECODED_BYTES_MAX: u64 = 2 * WORK_MAX;
 
+/// The bytes of a stored value. Those of a large value are joined from its chunks.
 fn joined<'a>(table: &'a Table, stored: &'a [u8]) -> Cow<'a, [u8]> {
     match Value::of(stored, level::NEWEST) {
         Value::Inline(bytes) => bytes.into(),
@@ -92,6 +93,7 @@ pub(crate) struct Paged<'a> {
     now: Stamp,
 }
 
+/// Some consecutive elements of a collection, encoded.
 pub(crate) struct Part {
     pub value: write::Value,
     /// The rank (element index) at which the next part begins, or `None` after the last part.
@@ -137,6 +139,7 @@ impl<'a> Paged<'a> {
         self.part(rank, bytes, &|stored| joined(self.table, stored).into())
     }
 
+    /// Like `next_part`. `load` turns a stored value, which may be a reference to chunks, into its bytes.
     fn part(self, mut rank: usize, bytes: usize, load: &dyn Fn(&[u8]) -> Vec<u8>) -> Part {
         let (reader, mut value) = (Reader::new(self.table, self.collection), write::Value::part());
         if self.is_stream() {
@@ -244,6 +247,8 @@ pub(crate) fn restore(
     Ok(())
 }
 
+/// Verifies a payload and decodes it into pieces, which are parts of the value of bounded size. Fails if the
+/// value exceeds a limit.
 fn decode(state: &State, payload: &[u8]) -> Result<Vec<Piece>, CommandError> {
     let too_large = || {
         CommandError::limit(format!(
@@ -313,6 +318,7 @@ fn prepare(state: &mut State, piece: &mut Piece) -> Outcome {
     }
 }
 
+/// Adds one decoded piece to the key.
 fn store(state: &mut State, key: &[u8], piece: &Piece, execute: Execute) -> Outcome {
     match piece {
         Piece::String(value) => state.put_string(state.table.place(key), key, value, Stamp::ZERO),

@@ -1,4 +1,6 @@
-//! Estimates the work of a command or a transaction before it runs, and refuses it at the limit. `work` lists the prices.
+//! Estimates the work of a command or a transaction before it runs, and refuses it at the limit. Work is a
+//! deterministic measure of a command's cost, in bytes, and each log entry has a limit on it. The module
+//! `work` lists the prices. A *step* is one command inside a transaction.
 
 use crate::commands::state::State;
 use crate::commands::state::memory::stores_result;
@@ -124,6 +126,7 @@ fn adds_slow_float(state: &State, command: &Command<'_>) -> bool {
 /// An upper bound of what a key holds when a command runs.
 #[derive(Clone, Copy, Default)]
 struct Estimate {
+    /// The work of copying the key's record.
     weight: u64,
     /// An earlier step may have stored a number that is slow to convert.
     has_slow_float: bool,
@@ -151,9 +154,10 @@ impl Estimate {
     }
 }
 
-/// Follows the keys through the steps of a transaction without running them.
+/// Estimates what each key holds after each step of a transaction, without running the steps.
 struct Forecast<'s, 'a> {
     state: &'s State,
+    /// The estimates for the keys that the steps so far have named.
     keys: SortedMap<&'a [u8], Estimate>,
 }
 

@@ -33,6 +33,7 @@ use quorate_resp::coordination::unnamed;
 use quorate_resp::events::Class;
 use quorate_resp::statistics::Count;
 
+/// The number of cells in a block.
 const CELLS: usize = 128;
 /// There is one cell for every this many bytes of the memory limit.
 const BYTES_PER_CELL: u64 = 256;
@@ -40,6 +41,7 @@ const BYTES_PER_CELL: u64 = 256;
 const TICK_MS: u64 = 4;
 /// LFU halves its counts after each period.
 const PERIOD_MS: u64 = 4 * 60 * 1000;
+/// The number of evictable keys from which a victim is chosen.
 const SAMPLES: usize = 8;
 /// Sampling ends after this many records, if it has found a key to evict.
 const SAMPLED_MAX: usize = 256;
@@ -50,6 +52,8 @@ const EXAMINED_MAX: usize = 32 << 10;
 const FREED_MAX: usize = 1024;
 
 impl Policy {
+    /// The number of blocks of cells that the memory limit calls for, or 0 if the policy ignores how keys are
+    /// used.
     fn blocks(&self) -> u64 {
         if self.policy.follows_use() { self.bytes.div_ceil(BYTES_PER_CELL * CELLS as u64) } else { 0 }
     }
@@ -64,7 +68,8 @@ fn block_key(number: u32) -> BlockKey {
     key
 }
 
-/// The block and the cell of a key. Neighbouring buckets share a block, so a sample reads few.
+/// The block and the cell of the key at `place`, which is its hash bucket and further bits of its hash.
+/// Neighbouring buckets share a block, so one sample of keys reads only a few blocks.
 fn locate(state: &State, place: Place) -> (BlockKey, usize) {
     let position = u128::from(place.bucket) << 32 | u128::from(place.mark);
     let number = (position * u128::from(state.entry.eviction.blocks())) >> (32 + state.table.bits());
@@ -91,11 +96,13 @@ fn change_cell(state: &mut State, place: Place, change: impl FnOnce(u32) -> u32)
     }
 }
 
+/// The count of an LFU cell, halved once for each period since the cell was written.
 fn uses(cell: u32, now: Stamp) -> u16 {
     let periods = ((now.0 / PERIOD_MS) as u16).wrapping_sub((cell >> 16) as u16);
     (cell as u16).checked_shr(periods.into()).unwrap_or(0)
 }
 
+/// Records in their cells that the command has used its keys.
 pub(crate) fn note_use(state: &mut State, command: &Command<'_>) {
     let (now, policy) = (state.now, state.entry.eviction.policy);
     for key in command.keys() {
@@ -136,20 +143,21 @@ fn eviction_score(state: &State, place: Place, record: &Record) -> u64 {
     }
 }
 
+/// The memory of the records that clients do not see, including the blocks of cells and the script cache.
 fn hidden_bytes(state: &State) -> u64 {
     let (uses, weight) = (&state.table.blobs().uses, |key: &[u8]| state.look(key).map_or(0, Record::weight));
     let blocks = uses.first().map_or(0, |key| weight(key)) * (1 + uses.len() as u64);
     state.table.hidden().bytes + blocks + weight(&scripts::cache_key())
 }
 
-/// Samples some keys and returns the one to evict. Adds the number of records that it has looked at to
-/// `examined`.
-fn choose(state: &State, held: &[&Locks], random: u64, examined: &mut usize) -> Option<Vec<u8>> {
+/// Samples some keys and returns the one to evict. Keys under `held_locks`, the locks of open transactions,
+/// are skipped. Adds the number of records that it has looked at to `examined`.
+fn choose(state: &State, held_locks: &[&Locks], random: u64, examined: &mut usize) -> Option<Vec<u8>> {
     let (table, needs_deadline, before) = (&state.table, is_volatile(state.entry.eviction.policy), *examined);
     let is_evictable = |record: &Record| {
         !is_hidden(record.key())
             && (!needs_deadline || record.deadline() != Stamp::ZERO)
-            && !held.iter().any(|locks| locks.excludes_declared(&[locks::of_key(record.key(), true)]))
+            && !held_locks.iter().any(|locks| locks.excludes_declared(&[locks::of_key(record.key(), true)]))
     };
     let mut sample = Vec::new();
     for (at, bucket) in table.buckets_around((random >> 32) as usize % table.bucket_count()) {
@@ -169,7 +177,8 @@ fn choose(state: &State, held: &[&Locks], random: u64, examined: &mut usize) -> 
     }
     let worst =
         sample.into_iter().min_by_key(|(place, record)| eviction_score(state, *place, record)).map(|it| it.1);
-    // If few keys expire, a sample finds none.
+    // If only a few keys have an expiry time, the sample may hold none of them. Then take the key that
+    // expires first.
     let earliest = || {
         let buckets = table.deadlines().places().map(|place| table.bucket(place.bucket as usize));
         buckets.flat_map(in_order).inspect(|_| *examined += 1).find(|record| is_evictable(record))
@@ -179,18 +188,18 @@ fn choose(state: &State, held: &[&Locks], random: u64, examined: &mut usize) -> 
 
 /// Evicts keys until the group is within its limit, or `examined_max` records have been examined. Returns
 /// false if the group is above its limit and has no evictable key.
-fn evict(state: &mut State, held: &[&Locks], examined_max: usize) -> bool {
+fn evict(state: &mut State, held_locks: &[&Locks], examined_max: usize) -> bool {
     // A resize needs its source and its target to hold the same keys.
     let must_wait = state.is_importing
         || state.routing.is_frozen()
-        || held.iter().any(|it| it.as_slice().last() == Some(&locks::WHOLE));
+        || held_locks.iter().any(|it| it.as_slice().last() == Some(&locks::WHOLE));
     let mut examined = 0;
     while state.entry.eviction.bytes < counted(state) && examined < examined_max && !must_wait {
         if 0 == if is_volatile(state.entry.eviction.policy) { state.expiring() } else { state.keys() } {
             return false;
         }
         let random = state.entry.write_prng.next_u64();
-        let Some(key) = choose(state, held, random, &mut examined) else { break };
+        let Some(key) = choose(state, held_locks, random, &mut examined) else { break };
         if state.remove(&key) {
             state.notify(Class::Evicted, "evicted", &key);
             state.local.statistics.add(Count::Evicted, 1);
@@ -208,8 +217,8 @@ fn evict(state: &mut State, held: &[&Locks], examined_max: usize) -> bool {
 }
 
 /// Prepares eviction for an entry. Lets the entry exceed the memory limit if keys can be evicted afterwards.
-/// No key under the `held` locks is evicted.
-pub(crate) fn before_entry(state: &mut State, held: &[&Locks]) {
+/// No key under `held_locks`, the locks of open transactions, is evicted.
+pub(crate) fn before_entry(state: &mut State, held_locks: &[&Locks]) {
     // With zero trust, a single node must not influence which keys are evicted.
     if matches!(state.entry.access.author, Some(Author::Node)) {
         return;
@@ -232,7 +241,7 @@ pub(crate) fn before_entry(state: &mut State, held: &[&Locks]) {
         }
     }
     let before = counted(state);
-    if 0 < state.entry.eviction.bytes && evict(state, held, EXAMINED_MAX) {
+    if 0 < state.entry.eviction.bytes && evict(state, held_locks, EXAMINED_MAX) {
         let limit = Limit { bytes: state.entry.eviction.bytes, used: 0, reserved: Default::default() };
         // After the limit was lowered, the entry may use half of what has just been freed.
         state.entry.memory_max = limit.ceiling().max(before.midpoint(counted(state)));
@@ -240,14 +249,15 @@ pub(crate) fn before_entry(state: &mut State, held: &[&Locks]) {
     state.entry.memory_max = state.entry.memory_max.saturating_add(state.entry.eviction.staged_bytes);
 }
 
-pub(crate) fn after_entry(state: &mut State, held: &[&Locks], entry_bytes: usize) {
+/// Evicts keys after an entry of `entry_bytes` has run, and resets the entry's eviction state.
+pub(crate) fn after_entry(state: &mut State, held_locks: &[&Locks], entry_bytes: usize) {
     // Do not evict while the entry has unfinished background work, which expects its keys to exist.
     if 0 < state.entry.eviction.bytes
         && !state.local.search.has_work()
         && !crate::commands::types::model::has_work(state)
     {
         let uploaded = state.entry.eviction.staged_bytes.saturating_sub(staged_weight(state)) as usize;
-        evict(state, held, EXAMINED_MAX + entry_bytes + uploaded.min(BATCH_BYTES_MAX));
+        evict(state, held_locks, EXAMINED_MAX + entry_bytes + uploaded.min(BATCH_BYTES_MAX));
         // Free the victims' chunks now. A snapshot omits chunks that await collection, so a replica that
         // loads one would not hold them.
         if state.entry.eviction.checks_fit {

@@ -31,14 +31,14 @@ use std::cell::Cell;
 
 /// DEL key..., UNLINK key...: with both commands, large values are freed later, in small steps.
 pub(crate) fn del(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let mut gone = 0;
+    let mut deleted = 0;
     for key in args {
         if state.remove(key) {
             state.notify(Class::Generic, "del", key);
-            gone += 1;
+            deleted += 1;
         }
     }
-    reply.count(gone);
+    reply.count(deleted);
     Ok(())
 }
 
@@ -275,7 +275,8 @@ pub(crate) fn dbsize(state: &State, database: u8, reply: &mut Reply<'_>) -> Outc
     Ok(())
 }
 
-/// FLUSHALL or FLUSHDB [ASYNC | SYNC]: in both modes, the memory is freed later, in small steps.
+/// FLUSHALL or FLUSHDB [ASYNC | SYNC]: in both modes, the memory is freed later, in small steps. `only` is
+/// the database to flush, or `None` for all.
 pub(crate) fn flush(
     state: &mut State,
     only: Option<u8>,
@@ -295,8 +296,8 @@ pub(crate) fn flush(
         reply.ok();
         return Ok(());
     }
-    // If the table may hold a record above `SMALL_MAX`, the flush resets the size bounds of all buckets, so
-    // charge for that.
+    // Each bucket has an upper bound of its records' sizes. If the table may hold a record above `SMALL_MAX`,
+    // the flush must reset all those bounds, so charge for that.
     if SMALL_MAX < state.table.used_memory() - state.local.search.bounds || SMALL_MAX < state.exact_memory() {
         state.measure(state.table.bucket_count() as u64 / 4);
     }
@@ -306,6 +307,7 @@ pub(crate) fn flush(
     Ok(())
 }
 
+/// Deletes the keys of one database, one by one.
 fn flush_one(state: &mut State, only: u8) {
     if only == 0 {
         crate::commands::search::drop_all(state);

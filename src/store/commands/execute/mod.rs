@@ -1,7 +1,13 @@
-//! From a command in a batch to the function that carries it out.
+//! Dispatches a command of a batch to the function that executes it, after the checks that all commands
+//! share.
 //!
-//! - `keys`, `dump`: commands on keys of any type. `transaction`: `WATCH` and `EXEC`. `catalog`: the internal commands on groups.
-//! - `atomic`: all or nothing. `estimate`: the work of a command before it runs. `eviction`: a class as a cache.
+//! - `keys` and `dump` have the commands on keys of any type, `transaction` has `WATCH` and `EXEC`, and
+//!   `catalog` has the internal commands on the catalog.
+//! - `atomic` makes a transaction or a script all or nothing. `estimate` estimates a command's work before it
+//!   runs. `eviction` evicts keys in a class that serves as a cache.
+//!
+//! *Work* is a deterministic measure of a command's cost, in bytes, and each log entry has a limit on it. A
+//! *step* is one command inside a transaction.
 
 pub(crate) mod atomic;
 pub(crate) mod catalog;
@@ -60,13 +66,13 @@ fn run_script(state: &mut State, command: &Command<'_>, replies: Option<&mut Rep
     if is_part || state.level < level::ATOMICITY {
         return answer_write(state, command, replies, REPLY_BYTES_MAX, false);
     }
-    atomic::run(state, command.op, replies, |state, made| {
-        answer_write(state, command, Some(made), REPLY_BYTES_MAX, false)
+    atomic::run(state, command.op, replies, |state, built| {
+        answer_write(state, command, Some(built), REPLY_BYTES_MAX, false)
     });
 }
 
-/// Whether a feature is in use that `execute_plain_set` does not support. It names every field, so that a new
-/// field does not compile until someone has decided whether it matters here.
+/// Whether a feature is in use that `execute_plain_set` does not support. The patterns below name every
+/// field, so that a new field does not compile until someone has decided whether it matters here.
 #[inline(always)]
 fn needs_general_path(state: &State) -> bool {
     let State {
@@ -187,6 +193,8 @@ fn answer_read(state: &mut State, command: &Command<'_>, replies: Option<&mut Re
     }
 }
 
+/// Executes a write, after charging its estimated work to the log entry. `is_step` means that it is part of a
+/// transaction.
 #[inline(never)]
 fn answer_write(
     state: &mut State,
@@ -245,6 +253,7 @@ fn fail(state: &mut State, replies: &mut Replies, error: &CommandError) {
     write_error(replies, error);
 }
 
+/// Checks a command's arity, routing, permissions and limits, and then dispatches it.
 #[inline(always)]
 fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
     let op = command.op;
@@ -336,6 +345,7 @@ fn dispatch(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> 
     }
 }
 
+/// Dispatches the less frequent commands.
 #[inline(never)]
 fn run_rare(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (op, args, database) = (command.op, command.args(), database::of_flags(command.flags, state.level));

@@ -1,6 +1,9 @@
 //! `WATCH` and `EXEC`. The front end queues the commands after `MULTI` and sends them as one `EXEC`
-//! (`resp::transaction`). Those commands are called its *steps*. In a transaction across partitions, each
-//! group runs its *share* of the steps.
+//! (`resp::transaction`). Those commands are called its *steps*. A *ticket* identifies a connection's latest
+//! `WATCH`.
+//!
+//! In a transaction across partitions, each group runs its *share* of the steps. A share is first *checked*
+//! without running. If a limit could still stop it, it is also *rehearsed*: it runs and is undone.
 
 use super::{answer_counted, atomic, estimate};
 use crate::commands::reply::{Reply, Reserve, write_error};
@@ -48,8 +51,9 @@ enum Limits {
     Skip,
     /// The whole transaction is stopped and undone.
     Stop,
-    /// Limits do not apply, because the transaction has been decided, or is certain to fit.
-    Passed,
+    /// Limits do not apply, because other groups are committing the transaction too, or because it is certain
+    /// to fit.
+    Waived,
 }
 
 /// EXEC: runs all steps or none. Appends one reply to `replies.bytes`.
@@ -74,17 +78,17 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, replies: Option<&mu
     // replicas run reads.
     state.entry.prng = Prng::from_seed(state.entry.write_prng.next_u64());
     let is_decided = is_share && !state.entry.atomic.is_rehearsal || cannot_be_stopped(state, steps.clone());
-    let limits = if is_decided { Limits::Passed } else { Limits::Stop };
-    let run = |state: &mut State, made: &mut Replies| {
+    let limits = if is_decided { Limits::Waived } else { Limits::Stop };
+    let run = |state: &mut State, built: &mut Replies| {
         // All replicas build these replies, so their total size bounds the time that an entry takes.
         if limits == Limits::Stop && REPLIES_MADE_MAX <= state.entry.named_reply_bytes {
             return state.entry.atomic.stop = Some(CommandError::RepliesTooLong { limit: REPLIES_MADE_MAX });
         }
-        run_steps(state, (steps, version), Some(made), limits);
-        state.entry.named_reply_bytes += made.spent;
+        run_steps(state, (steps, version), Some(built), limits);
+        state.entry.named_reply_bytes += built.spent;
     };
     match limits {
-        Limits::Passed => atomic::run_decided(state, replies, run),
+        Limits::Waived => atomic::run_decided(state, replies, run),
         _ => atomic::run(state, Op::Exec, replies, run),
     }
 }
@@ -106,6 +110,8 @@ fn write_verdict(
     }
 }
 
+/// Runs the steps in order, and writes their replies as one array. Ends early if a limit has stopped the
+/// transaction.
 fn run_steps(
     state: &mut State,
     (steps, version): (Frames<'_>, Version),
@@ -133,7 +139,7 @@ fn run_steps(
                         used = used.saturating_sub(state.entry.reserve.bytes_for(command.op, state.level))
                     }
                     Limits::Stop => state.entry.reserve = Reserve::WHOLE,
-                    Limits::Passed => {
+                    Limits::Waived => {
                         other_work += take(&mut state.entry.work);
                         (state.entry.reserve, used) = (Reserve::WHOLE, 0);
                     }
@@ -155,11 +161,13 @@ fn run_steps(
 /// Whether the command is a share of a transaction across partitions that a limit could stop although `Mode::Check` has admitted it.
 pub(crate) fn needs_rehearsal(state: &State, command: &Command<'_>) -> bool {
     let steps = || Frames::new(command.args().nth(1).unwrap_or_default()).filter_map(|step| step.command());
-    command.op == Op::Exec && command.flags & FLAG_SHARE != 0 && !steps().all(|step| is_certain(state, &step))
+    command.op == Op::Exec
+        && command.flags & FLAG_SHARE != 0
+        && !steps().all(|step| fits_all_limits(state, &step))
 }
 
 /// Whether the step has a short reply, and takes work and memory in proportion to its arguments.
-fn is_certain(state: &State, step: &Command<'_>) -> bool {
+fn fits_all_limits(state: &State, step: &Command<'_>) -> bool {
     use Op::*;
     match step.op {
         Set => step.argument_count() == 2,
@@ -183,7 +191,7 @@ fn admit_arguments(state: &State, step: &Command<'_>) -> Outcome {
 
 /// Whether no limit can stop an admitted transaction. It then needs no savepoint, which would copy each page that it changes.
 fn cannot_be_stopped(state: &State, mut steps: Frames<'_>) -> bool {
-    let is_safe = |step: Command<'_>| is_certain(state, &step) && admit_arguments(state, &step).is_ok();
+    let is_safe = |step: Command<'_>| fits_all_limits(state, &step) && admit_arguments(state, &step).is_ok();
     state.crdt.is_none()
         && steps.by_ref().take(CERTAIN_STEPS_MAX).all(|step| step.command().is_some_and(is_safe))
         && steps.next().is_none()
@@ -279,6 +287,7 @@ fn union_growth<'a>(state: &State, steps: impl Iterator<Item = Command<'a>> + Cl
     sizes.values().sum::<u64>().saturating_sub(sizes.into_keys().map(stored).sum())
 }
 
+/// Whether the steps could exceed the memory limit, even after evictions.
 fn is_too_large(state: &State, steps: Frames<'_>) -> bool {
     let growth = growth(state, steps.clone());
     let commands = steps.filter_map(|step| step.command_at(state.level));
@@ -304,6 +313,8 @@ fn growth(state: &State, steps: Frames<'_>) -> u64 {
     written.saturating_add(copied).saturating_add(union_growth(state, steps))
 }
 
+/// Answers a step that needs no data: `TIME`, or a `LITERAL` that carries the reply which the front end has
+/// prepared.
 fn answer_local(state: &State, step: &Frame<'_>, replies: &mut Replies) {
     let mut out = Writer::new(&mut replies.bytes, Version::of_flags(step.flags));
     match (step.opcode, step.args().next()) {

@@ -74,7 +74,8 @@ impl<'a> BackupSource<'a> {
         contents: &mut Contents,
     ) -> Result<BackupSource<'a>, String> {
         let mut state = State::new(GroupId(GROUP_ONE.0 + order.partition), table);
-        // Mark the state as frozen, because a source ends only once its group is frozen.
+        // Mark the state as frozen (closed to writes), because a resize's source sends its last piece only
+        // once its group is frozen.
         (state.routing, state.now) =
             (Routing { fences: vec![String::new()], ..Routing::default() }, timestamp);
         let mut backup = BackupSource { state, order, cursor: (0, 0, 0), writes: SortedMap::new() };
@@ -102,12 +103,12 @@ impl<'a> BackupSource<'a> {
         keeps: &mut dyn FnMut(&[u8]) -> bool,
         contents: &mut Contents,
     ) -> Result<(), String> {
-        let (is_eventual, State { table, now: then, .. }) = (self.is_eventual(), &mut self.state);
+        let (is_eventual, State { table, now: backup_time, .. }) = (self.is_eventual(), &mut self.state);
         for bucket in 0..table.bucket_count() {
             let mut unwanted = Vec::new();
             for record in table.bucket(bucket).iter().filter(|record| record.is_listed(Stamp::ZERO)) {
                 let key = record.key();
-                if record.is_expired(*then) || !keeps(key) {
+                if record.is_expired(*backup_time) || !keeps(key) {
                     unwanted.push(key.to_vec());
                 } else if record.is_expired(self.order.now) {
                     contents.expired_keys += 1;

@@ -22,7 +22,7 @@ use quorate_core::base::GroupId;
 
 /// `[key]`: deletes the key.
 const DELETE: u8 = 200;
-/// `[bytes]`: stages a chunk of a large value, or of an operation that no piece can hold.
+/// `[bytes]`: stages a chunk of a large value, or of an operation that is too large for one piece.
 const CHUNK: u8 = 201;
 /// `[count u32]`: runs the operation that the last `count` staged chunks hold.
 const JOIN: u8 = 202;

@@ -21,11 +21,14 @@ enum Item {
 }
 
 pub(super) struct Outbox {
+    /// The new group that gets the pieces.
     pub target: GroupId,
     items: VecDeque<Item>,
-    /// The bytes of the operations.
+    /// The total size of the queued `Item::Operations`.
     pub held_bytes: usize,
+    /// The size at which a piece is full.
     piece_bytes: usize,
+    /// The number of pieces taken so far, which is also the number of the last one.
     sent: u64,
     /// Whether the queued items must be sent even though they do not fill a piece.
     pub is_flushed: bool,
@@ -47,6 +50,8 @@ impl Outbox {
         self.items.push_back(Item::Chunk(part));
     }
 
+    /// Queues an operation. One that is too large for a piece is sent as several `CHUNK` operations and a
+    /// `JOIN`.
     pub fn push(&mut self, (opcode, flags): (u8, u8), args: &[&[u8]]) {
         let bytes_max = 16 + args.iter().map(|arg| 8 + arg.len()).sum::<usize>();
         if self.piece_bytes < bytes_max {
@@ -77,7 +82,8 @@ impl Outbox {
         read_ahead.has_next(Sequence::Chunks, &table.storage, chunks, 2 * self.piece_bytes)
     }
 
-    /// The next piece, as a batch. `stream` names the source and its stream.
+    /// Removes the next piece, and returns it as a batch. `stream` is the start of its header: the id of the
+    /// old group, and the random number of this copy.
     pub fn take(&mut self, table: &Table, stream: &[u8]) -> Bytes {
         let mut body = Vec::new();
         while let Some(item) = self.items.front() {

@@ -1,8 +1,9 @@
-//! [`Source`]: the sending side of a resize. It sends every key of an old group once, and then in rounds the keys that have changed, until the group is frozen (accepts no more writes).
+//! [`Source`]: the sending side of a resize. It sends every key of an old group once (the *first pass*), and then in rounds the keys that have changed, until the group is frozen (accepts no more writes). The keys travel as *operations*, in numbered batches called *pieces*.
 //!
 //! The table's journal records the changed (dirty) keys. A large collection is *followed* instead: it is
 //! copied in parts, and each edit of the copied part is sent as a *splice*, an operation that edits the key
-//! in place.
+//! in place. A collection consists of one or more ordered *trees* of entries, and an entry's *rank* is its
+//! index in its tree.
 
 use super::outbox::Outbox;
 use super::{DELETE, END, INDEX, MERGE, overlapping};
@@ -46,7 +47,8 @@ pub struct CopyOrder {
     pub from: Class,
     /// The whole new class.
     pub to: Class,
-    /// A random number. A new group takes one stream from each old one.
+    /// A random number that identifies this attempt to copy. A new group accepts only one such stream of
+    /// pieces from each old group.
     pub stream: u64,
     /// The approximate size of a batch.
     pub piece_bytes: usize,
@@ -70,18 +72,25 @@ pub enum CopyStep {
 
 pub(crate) struct Source {
     order: CopyOrder,
+    /// One queue for each new group that takes over hash slots of this one, in the order of their ids.
     outboxes: Vec<Outbox>,
+    /// The changed keys that the current round has yet to send.
     round: Peekable<IntoIter<Box<[u8]>>>,
     /// The followed collections that may have entries left to copy.
     unfinished: Vec<Box<[u8]>>,
     /// The definitions of search indexes, as they were last sent.
     indexes: SortedMap<Vec<u8>, Vec<u8>>,
+    /// Whether the current round has been read to its end, and its last, partly filled pieces are being sent.
     is_flushing: bool,
+    /// Whether the `END` operations have been queued.
     has_ended: bool,
+    /// The work of the current step, in bytes. A step ends once it reaches the size of a piece.
     work: usize,
+    /// Fetches values from disk before they are needed.
     pub read_ahead: ReadAhead,
 }
 
+/// The entries of a key, each as its tree, its name and its value.
 type Entries<'i, 'a> = &'i mut dyn Iterator<Item = (usize, Key<'a>, &'a [u8])>;
 
 pub(crate) fn begin(state: &mut State, order: CopyOrder, read_ahead: ReadAhead) {
@@ -165,6 +174,8 @@ fn collection<'s>(state: &'s State, key: &[u8]) -> Option<(&'s Record, Reader<'s
 }
 
 impl Source {
+    /// Does a bounded part of the copy. Returns a piece if one is ready. At the end of a round it flushes the
+    /// outboxes, and then starts the next round, or ends the copy if the group is frozen and no key is dirty.
     fn step(&mut self, journal: &mut Journal, state: &State) -> CopyStep {
         if let Err(why) = self.send_indexes(state) {
             return CopyStep::Failed(why);
@@ -191,7 +202,8 @@ impl Source {
         if has_more {
             return CopyStep::Pending;
         }
-        // Edits may keep arriving, so each round flushes once.
+        // Flush only once per round. Edits may keep arriving, so waiting for empty outboxes could take
+        // forever.
         if !std::mem::replace(&mut self.is_flushing, true) {
             self.outboxes.iter_mut().for_each(Outbox::flush);
             return CopyStep::Pending;
@@ -268,6 +280,8 @@ impl Source {
         self.outboxes.get_mut(at as usize)
     }
 
+    /// Sends a key's record. Of a large collection it sends only the metadata, and follows the collection
+    /// from then on. Of the hidden records, it sends only those of `ONCE`.
     fn send_record(&mut self, journal: &mut Journal, state: &State, record: &Record) {
         let (key, none) = (record.key(), &mut std::iter::empty());
         if is_hidden(key) {
@@ -295,6 +309,7 @@ impl Source {
         }
     }
 
+    /// Sends the next entries of a followed collection. Returns `None` if none is left.
     fn continue_collection(&mut self, journal: &mut Journal, state: &State, key: &[u8]) -> Option<()> {
         let (tree, prefix) =
             journal.followed.get_mut(key)?.iter_mut().enumerate().find(|(_, it)| it.copied < it.len)?;
@@ -318,8 +333,9 @@ impl Source {
         (0 < count).then_some(())
     }
 
-    /// Sends one operation with the first few of `entries`, and returns how many. Without a `splice`, the
-    /// operation replaces the key.
+    /// Sends one operation with the first few of `entries`, and returns how many. A `splice` is the tree, the
+    /// rank at which the entries go, and the number of entries that they replace. Without one, the operation
+    /// replaces the key.
     fn send(
         &mut self,
         state: &State,

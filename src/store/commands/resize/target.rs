@@ -38,6 +38,7 @@ use quorate_resp::blob::{Part, Reference};
 
 const ENDED: &[u8] = b"ended";
 
+/// The key of the hidden record that holds the progress of each source.
 fn key() -> Vec<u8> {
     [&audit::PREFIX[..], b"m"].concat()
 }
@@ -82,13 +83,15 @@ pub(super) fn sign(group: GroupId, piece: &[u8], key: &SigningKey) -> Bytes {
     batch(IMPORT, &[header, body, &key.sign(&signed_bytes(group, header, body)).0])
 }
 
-/// An empty piece from no source, which asks whether a restore is complete. A group replies `+OK` only once
-/// all its sources have ended.
+/// Builds an empty piece from no source, which asks whether a restore is complete. A group replies `+OK` only
+/// once all its sources have ended.
 pub fn probe() -> Bytes {
     batch(IMPORT, &[&[0; 20], &[], &Signature::NONE.0])
 }
 
-/// Applies a piece, unless it has been applied before. Returns false if an earlier piece is missing.
+/// Applies a piece, unless it has been applied before. Returns false if an earlier piece is missing. Fails if
+/// the piece lacks the signature that a restore needs, or belongs to another stream than the source's earlier
+/// pieces.
 pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, CommandError> {
     let signature = args.clone().nth(2).filter(|_| level::ATOMICITY <= state.level);
     // Any node may pass a signed piece on, because it cannot change it.
@@ -98,11 +101,11 @@ pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, Comm
     let (header, body) =
         args.next().filter(|header| header.len() == 20).zip(args.next()).ok_or(CommandError::Syntax)?;
     let (source, position) = header.split_at(4);
-    let foreign = || CommandError::text("ERR another node has begun to copy this group");
+    let other_stream_error = || CommandError::text("ERR another node has begun to copy this group");
     let known = match sources(state).map(|all| all.get(state.table.field_mark(source), source)) {
         None if 0 < state.routing.version => return Ok(true),
         Some(Some(ENDED)) => return Ok(true),
-        known => known.flatten().ok_or_else(foreign)?,
+        known => known.flatten().ok_or_else(other_stream_error)?,
     };
     let (known, signer) = known.split_last_chunk().map_or((known, None), |(rest, key)| (rest, Some(*key)));
     let is_signed_by = |key: [u8; 32]| {
@@ -116,7 +119,7 @@ pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, Comm
     let last = match known {
         [] => 0,
         _ if known.len() == 16 && known[..8] == position[..8] => (&known[8..]).get_u64_le(),
-        _ => return Err(foreign()),
+        _ => return Err(other_stream_error()),
     };
     let number = (&position[8..]).get_u64_le();
     if number != last + 1 {
@@ -131,6 +134,8 @@ pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, Comm
     apply_piece(state, source, body).map(|()| true)
 }
 
+/// Applies the operations of a piece, and ends the import once every source has ended. Chunks that no
+/// operation has used yet stay staged for the next piece.
 fn apply_piece(state: &mut State, source: &[u8], body: &[u8]) -> Result<(), CommandError> {
     let upload = upload_key(source);
     let mut staged =
@@ -173,7 +178,7 @@ fn upload_key(source: &[u8]) -> Vec<u8> {
     [&chunks::PREFIX[..], &[chunks::UPLOAD], source].concat()
 }
 
-/// Foresees what importing a piece reads.
+/// Adds to `plan` the values on disk that importing a piece will read.
 pub(crate) fn prefetch(plan: &mut Plan<'_>, table: &Table, piece: &[u8]) {
     let mut args = Frames::new(piece).take(1).flat_map(|frame| frame.args());
     let (header, operations) = args.next().zip(args.next()).unwrap_or_default();
@@ -188,6 +193,8 @@ fn joined_parts(table: &Table, header: &[u8], body: &[u8]) -> Option<Vec<Part>> 
     Some(staged.parts().skip(staged.count().saturating_sub(count as usize)).collect())
 }
 
+/// Removes the last staged chunks that a `JOIN` names, and returns their bytes, which encode one large
+/// operation.
 fn join(state: &State, operation: &Frame<'_>, staged: &mut Vec<Part>) -> Option<Vec<u8>> {
     let first = staged.len().checked_sub(operation.args().next()?.try_get_u32_le().ok()? as usize)?;
     Some(

@@ -1,4 +1,4 @@
-//! [`Budget`]: the steps and the memory that one run of a script may use.
+//! [`Budget`]: the steps (units of work) and the memory that one run of a script may use.
 //!
 //! Lua's incremental collector visits objects in an order that depends on addresses. So it is stopped, and a
 //! full collection runs whenever memory has grown enough. The memory in use is then a function of the
@@ -47,7 +47,9 @@ const NUMERIC_BYTES: usize = 256;
 
 pub(super) struct Budget {
     steps: Cell<u64>,
+    /// Whether `end` has stopped the run before its steps were used up.
     is_ended: Cell<bool>,
+    /// `None` below feature level 4.
     meter: Option<Meter>,
     /// The steps that the script's costliest string adds to the price of an instruction, below feature level
     /// 4.
@@ -75,7 +77,7 @@ impl Budget {
     pub fn is_metered(&self) -> bool {
         self.meter.is_some()
     }
-    /// Lets the interpreter use the remaining steps.
+    /// Starts the meter, with the remaining steps as its limit.
     pub fn start_meter(&self) {
         if let Some(meter) = &self.meter {
             meter.start(self.steps_left() as u32);

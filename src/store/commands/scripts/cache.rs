@@ -13,7 +13,7 @@ use crate::table::record::Kind;
 use quorate_core::base::level;
 use quorate_core::limits::MIB;
 
-/// Changing these numbers needs a new feature level.
+/// The limits on the number and the total size of a group's scripts. Changing them needs a new feature level.
 pub(super) const SCRIPTS_MAX: usize = 2048;
 const BYTES_MAX: usize = 4 * MIB;
 const HEADER_BYTES: usize = 9;
@@ -34,13 +34,15 @@ fn is_pinned(value: &[u8]) -> bool {
     value.first() == Some(&1)
 }
 
-/// Adds a script that has been checked.
+/// Adds a script that has been checked, and evicts unpinned ones if the limits require it. With `pins`, the
+/// script is never evicted.
 pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outcome {
     if stored(state, sha).is_some_and(|value| is_pinned(value) || !pins) {
         return Ok(());
     }
     let value = [&[u8::from(pins)][..], &state.now.0.to_be_bytes(), text].concat();
-    // A client may have to load the script that frees memory. `BYTES_MAX` bounds the growth.
+    // `SCRIPT LOAD` is exempt from the memory limit, because a client may need that script to free memory.
+    // `BYTES_MAX` bounds the growth.
     let is_exempt = pins && level::METERING <= state.level;
     if !is_exempt && state.entry.memory_max != 0 && state.is_full_by(value.len() as u64) {
         return Err(state.out_of_memory());
@@ -92,7 +94,8 @@ pub(crate) fn evict_unpinned(state: &mut State) {
     }
 }
 
-/// Adds a field of another group's record. The next `put` restores the limits.
+/// Adds a script that a resize has copied from another group. If both groups have it, the pinned or newer
+/// copy wins. The next `put` restores the limits.
 pub(crate) fn merge(state: &mut State, sha: &[u8], value: &[u8]) {
     if fields(state).and_then(|all| all.get(state.table.field_mark(sha), sha)) < Some(value) {
         state.put_object_field(&cache_key(), Kind::Script, sha, value);

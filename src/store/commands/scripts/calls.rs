@@ -47,7 +47,9 @@ pub(super) struct Run {
     /// The version of the replies that the script gets (`redis.setresp`).
     pub version: Version,
     flags: source::Flags,
+    /// Whether a write of this run has taken effect.
     pub has_written: bool,
+    /// The selected database.
     database: u8,
     execute: Executor,
     /// For `math.random`.
@@ -57,6 +59,7 @@ pub(super) struct Run {
     pub unreadable: Option<Unreadable>,
 }
 
+/// The text of the error with which a call is refused.
 type Refused = Cow<'static, str>;
 
 impl Run {
@@ -106,6 +109,8 @@ impl Host<'_> {
         text
     }
 
+    /// Checks a call's name, arity and permissions. Then passes a data command to the store, or answers one
+    /// of the few others that scripts may use.
     fn dispatch(&mut self, argv: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
         let (name, args) =
             argv.split_first().ok_or("ERR Please specify at least one argument for this redis lib call")?;
@@ -169,7 +174,9 @@ impl Host<'_> {
         Ok(stored)
     }
 
-    /// Repeats the reply to an earlier call, runs the call here, or suspends the script.
+    /// Handles a call of a script that spans partitions. Such a script is restarted in each partition that it
+    /// reaches, so a call that has run before gets its recorded reply. A new call runs here if this partition
+    /// has its keys, and otherwise suspends the script.
     #[cold]
     fn run_across_partitions(
         &mut self,
@@ -196,7 +203,7 @@ impl Host<'_> {
             (replies.bytes, replies.spent) = (reply.to_vec(), reply.len());
             return Ok(());
         }
-        // `run` refuses such a call in any partition.
+        // Do not suspend the script for invalid arguments, because `run` refuses them in any partition.
         let is_valid = mark_values(op, argv.clone())
             .all(|(arg, is_value)| if is_value { !is_reference(arg) } else { arg.len() <= max });
         if replay.call.is_none()
@@ -204,7 +211,8 @@ impl Host<'_> {
             && share.as_ref().is_some_and(|share| op.keys(argv.clone()).any(|key| !share.contains(key)))
         {
             write(replay.call.insert(Vec::new()), op, self.run.command_flags(), argv.clone());
-            // With one key, the script goes on in that key's partition, and reports the call there.
+            // Count a call with several keys for the statistics here. With one key, the script goes on in
+            // that key's partition, which counts the call.
             if let (Some(observer), Some(_)) = (&local.statistics.observer, op.keys(argv).nth(1)) {
                 observer.note_call(op, args);
             }
@@ -223,6 +231,8 @@ impl Host<'_> {
         Ok(())
     }
 
+    /// Runs a data command in this group: checks its keys and the memory limit, moves large arguments into
+    /// chunks, checks for locks, and executes it.
     fn run(&mut self, op: Op, args: &[Vec<u8>], replies: &mut Replies) -> Result<(), Refused> {
         let (argv, args) = (args, args.iter().map(Vec::as_slice));
         self.check_keys(op, args.clone()).map_err(|text| self.stop(text))?;
@@ -287,6 +297,7 @@ impl Host<'_> {
         collect::after_command(self.state);
     }
 
+    /// Refuses a call whose keys belong to another group, or that needs every group.
     fn check_keys<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> Result<(), Refused> {
         let State { share, routing, .. } = &*self.state;
         if share.is_none() && !routing.has_fences() {

@@ -96,7 +96,7 @@ struct Encoder<'a> {
     out: Vec<u8>,
 }
 
-fn cannot(what: &str, why: &str) -> Failure {
+fn serialise_error(what: &str, why: &str) -> Failure {
     Failure::Invalid(format!("Cannot serialise {what}: {why}"))
 }
 
@@ -107,7 +107,7 @@ impl Encoder<'_> {
             Value::Nil | Value::LightUserData(_) => self.out.extend_from_slice(b"null"),
             Value::Boolean(value) => self.out.extend_from_slice(if *value { b"true" } else { b"false" }),
             Value::Number(number) if !number.is_finite() => {
-                return Err(cannot("number", "must not be NaN or Inf"));
+                return Err(serialise_error("number", "must not be NaN or Inf"));
             }
             Value::Integer(_) | Value::Number(_) => {
                 // Lua and cjson both print 14 significant digits.
@@ -120,7 +120,7 @@ impl Encoder<'_> {
                 return Err(Failure::Invalid(format!("Cannot serialise, excessive nesting ({})", depth + 1)));
             }
             Value::Table(table) => self.table(table, depth + 1)?,
-            other => return Err(cannot(other.type_name(), "type not supported")),
+            other => return Err(serialise_error(other.type_name(), "type not supported")),
         }
         Ok(())
     }
@@ -164,7 +164,7 @@ impl Encoder<'_> {
             let name = self
                 .lua
                 .coerce_string(name)?
-                .ok_or_else(|| cannot(kind, "table key must be a number or string"))?;
+                .ok_or_else(|| serialise_error(kind, "table key must be a number or string"))?;
             self.out.extend((0 < index).then_some(b','));
             self.string(&name.as_bytes())?;
             self.out.push(b':');
@@ -187,7 +187,7 @@ impl Encoder<'_> {
             count += 1;
         }
         if 10.max(2 * count) < largest {
-            return Err(cannot("table", "excessively sparse array"));
+            return Err(serialise_error("table", "excessively sparse array"));
         }
         Ok((0 < largest).then_some(largest))
     }

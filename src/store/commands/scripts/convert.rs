@@ -83,7 +83,8 @@ impl Decoder<'_> {
             self.budget.charge_metered(if first.is_string() { 0 } else { ELEMENT_STEPS })?;
             match kind {
                 Kind::Array => table.raw_set(index, first)?,
-                // A table must not become a key (see `source`).
+                // A table must not become a key, because Lua would hash it by its address, which differs
+                // between replicas.
                 _ if first.is_table() => return Err(malformed()),
                 Kind::Map => table.raw_set(first, self.value(depth)?)?,
                 _ => table.raw_set(first, true)?,
@@ -133,6 +134,7 @@ struct Encoder<'a, 'r> {
     reply: &'a mut Reply<'r>,
     /// The RESP version that the script has selected (`redis.setresp`).
     version: Version,
+    /// Whether the script has written nothing, which decides the error for a reply that is too long.
     is_read: bool,
     /// The Lua strings of special field names such as `err`. Each is created once, because `mlua` leaves
     /// garbage beyond the memory limit whenever it creates a string.
@@ -196,6 +198,7 @@ impl Encoder<'_, '_> {
         Ok(Some(text.to_string_lossy()))
     }
 
+    /// Counts the items, and charges `steps` for each.
     fn count<T>(&self, mut items: impl Iterator<Item = T>, steps: usize) -> Result<usize, CommandError> {
         items.try_fold(0, |count, _| self.charge(steps).map(|()| count + 1))
     }

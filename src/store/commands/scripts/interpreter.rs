@@ -63,6 +63,7 @@ pub(super) struct Bytecode {
     pub bytes: Vec<u8>,
     /// The steps that compiling has cost. Every run pays them, because another replica may have to compile.
     pub steps: u64,
+    /// Whether the script needs the optional libraries `bit`, `cmsgpack` and `struct`.
     pub has_libraries: bool,
 }
 
@@ -79,13 +80,15 @@ pub(super) struct Interpreter {
     lua: Lua,
     /// The loaded script, or `None` while the interpreter is blank.
     chunk: Option<Function>,
+    /// The sandbox's entry point, which runs a script with its `KEYS` and `ARGV`.
     main: Function,
     /// Keeps the `mlua` handles of the sandbox and its arguments alive, because below feature level 4 the
     /// memory of a run depends on the number of handles.
     _handles: (Function, MultiValue),
     /// The steps that compiling the script has cost.
     pub steps: u64,
-    /// `None` below feature level 4, because taking one changes the memory that a script pays for.
+    /// The state to which `reset` rolls back. It is `None` below feature level 4, because taking it changes
+    /// the memory that a script pays for.
     restore_point: Option<RestorePoint>,
 }
 
@@ -146,18 +149,18 @@ impl Interpreter {
         }
     }
 
-    /// Loads a script into a blank interpreter. With `stays`, `reset` keeps the script. The run is the same
-    /// either way.
+    /// Loads a script into a blank interpreter. With `keeps_script`, `reset` keeps the script. The run is the
+    /// same either way.
     ///
     /// A `Budget` must exist, because it decides how Lua hashes the script's strings.
-    pub fn load(&mut self, code: &Bytecode, stays: bool) -> Result<(), CommandError> {
+    pub fn load(&mut self, code: &Bytecode, keeps_script: bool) -> Result<(), CommandError> {
         let restore_point = self.restore_point.take().expect("a blank interpreter has a checkpoint");
         let chunk = self.lua.load(&code.bytes[..]).set_name(CHUNK_NAME).set_mode(ChunkMode::Binary);
         let chunk = restore_point.extend(|| chunk.into_function());
         self.chunk =
             Some(chunk.map_err(|_| compile_error("user_script: the script is too complex; simplify it"))?);
         (self.steps, self.restore_point) =
-            (code.steps, if stays { restore_point.advance() } else { Some(restore_point) });
+            (code.steps, if keeps_script { restore_point.advance() } else { Some(restore_point) });
         Ok(())
     }
 
@@ -165,10 +168,10 @@ impl Interpreter {
         self.lua.used_memory()
     }
 
-    /// Undoes the last run, and also the `load` of the script unless `stays` is set. Returns whether the
-    /// interpreter can be used again.
-    pub fn reset(&mut self, stays: bool) -> bool {
-        self.chunk.take_if(|_| !stays);
+    /// Undoes the last run, and also the `load` of the script unless `keeps_script` is set. Returns whether
+    /// the interpreter can be used again.
+    pub fn reset(&mut self, keeps_script: bool) -> bool {
+        self.chunk.take_if(|_| !keeps_script);
         self.restore_point.as_ref().is_some_and(RestorePoint::restore)
     }
 
@@ -205,8 +208,8 @@ impl Interpreter {
                 let text = failure.raw_get::<LuaString>("err").map_err(unreadable)?;
                 let text = text.as_bytes();
                 let text = String::from_utf8_lossy(&text[..text.len().min(4 * ERROR_CHARS_MAX)]);
-                let place = line.map_or(String::new(), |line| format!(", on {CHUNK_NAME}:{line}"));
-                Err(CommandError::text(format!("{text:.ERROR_CHARS_MAX$} script: {sha}{place}.")))
+                let location = line.map_or(String::new(), |line| format!(", on {CHUNK_NAME}:{line}"));
+                Err(CommandError::text(format!("{text:.ERROR_CHARS_MAX$} script: {sha}{location}.")))
             }
             _ => Err(stopped(
                 &format!("its budget of {MEMORY_BYTES_MAX} bytes of memory, or its stack"),
@@ -217,6 +220,7 @@ impl Interpreter {
     }
 }
 
+/// The error of a script that has exceeded `limit`. It says whether the script's writes remain.
 fn stopped(limit: &str, host: &Host<'_>, sha: &str) -> CommandError {
     let effect = match host.run.has_written {
         // The script goes on in another partition, and no client gets this reply.

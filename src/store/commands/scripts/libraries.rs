@@ -35,7 +35,7 @@ pub(super) fn add(lua: &Lua) -> mlua::Result<()> {
 }
 
 fn bitwise(name: &[u8], x: f64, y: f64) -> i32 {
-    // The sum has the rounded number, modulo 2^32, in its low bits.
+    // Adding 3 * 2^51 leaves the rounded number, modulo 2^32, in the low bits of the double.
     let [x, y] = [x, y]
         .map(|number| if number.is_nan() { 0 } else { (number + (3u64 << 51) as f64).to_bits() as u32 });
     (match name {

@@ -1,8 +1,9 @@
-//! What a script may do in a full store.
+//! What a script may do in a store that has reached its memory limit.
 //!
-//! As in Redis, a script that has written is not refused halfway. Unlike in Redis, that holds only within an *overdraft* above the limit.
-//! The overdraft is shared by all scripts, so repeating one cannot make the store grow further. It is less than the margin in
-//! `state::memory`, so that scripts leave space for the commands that drain a full store.
+//! As in Redis, a script that has written is not refused halfway. Unlike in Redis, that holds only within an
+//! *overdraft*, a bounded amount of memory above the limit. The overdraft is shared by all scripts, so
+//! repeating one cannot make the store grow further. It is less than the margin that `state::memory` allows
+//! above the limit, so that scripts leave space for the commands that remove data from a full store.
 
 use crate::commands::state::State;
 use crate::commands::state::memory::overdrawn;

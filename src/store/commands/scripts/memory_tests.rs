@@ -126,8 +126,9 @@ fn abandoned_chunks_are_packed_or_collected_within_the_entry() {
     }
 }
 
-/// The expected digests are those of a store that never packs unused chunks. The loop leaves more unused
-/// chunks than may be kept for readers.
+/// Packing (emptying the records of unused chunks early, to save memory) must not change the state. The
+/// expected digests are those of a store that never packs. The loop leaves more unused chunks than may be
+/// kept for readers.
 #[test]
 fn packing_leaves_the_same_state() {
     let digests = [scratch_loop(6500), scratch_commands(300)].map(|body| {

@@ -105,7 +105,8 @@ fn eval(
     if args.clone().count() < count {
         return Err(CommandError::text("ERR Number of keys can't be greater than number of args"));
     }
-    // `blob::admit` checks only the commands that may grow.
+    // Refuse arguments that look like references to large values. `blob::admit` does so only for commands
+    // that may grow the store.
     if state.entry.staged.is_none() && args.clone().any(is_reference) {
         return Err(CommandError::ReservedValue);
     }
@@ -209,7 +210,8 @@ fn find(
     }
     let source = check(state, op, script, reply)?;
     if op == Op::Eval {
-        // As in Redis, a script stays loaded even if its run fails or is undone.
+        // As in Redis, a script stays loaded even if its run fails or is undone. A failure to cache it is
+        // ignored.
         let savepoints = state.table.pause_undo();
         let _is_only_a_cache =
             memory::with_overdraft(state, true, |state| cache::put(state, &sha, script, false));
@@ -218,7 +220,8 @@ fn find(
     Script::get(state.level, &sha, script, Some(source)).map(|script| (sha, script))
 }
 
-/// Like `find`, for a script that spans partitions. It also prepares the `Replay`.
+/// Like `find`, for a script that spans partitions. Such a script is restarted in each partition that it
+/// reaches, with a `Replay` of its earlier calls, which this function prepares.
 #[cold]
 fn find_across_partitions<'a>(
     state: &mut State,
@@ -244,9 +247,9 @@ fn find_across_partitions<'a>(
 
 /// SCRIPT LOAD | EXISTS | FLUSH | KILL | HELP. The front end sends it to every group.
 fn script(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let given = next(&mut args)?;
-    let given = String::from_utf8_lossy(&given[..given.len().min(128)]);
-    let name = given.to_ascii_lowercase();
+    let subcommand = next(&mut args)?;
+    let subcommand = String::from_utf8_lossy(&subcommand[..subcommand.len().min(128)]);
+    let name = subcommand.to_ascii_lowercase();
     match (name.as_str(), args.clone().count()) {
         ("load", 1) => {
             let body = next(&mut args)?;
@@ -284,7 +287,11 @@ fn script(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outco
         ("load" | "exists" | "kill" | "help", _) => {
             return Err(CommandError::Arity(format!("script|{name}")));
         }
-        _ => return Err(CommandError::text(format!("ERR unknown subcommand '{given}'. Try SCRIPT HELP."))),
+        _ => {
+            return Err(CommandError::text(format!(
+                "ERR unknown subcommand '{subcommand}'. Try SCRIPT HELP."
+            )));
+        }
     }
     Ok(())
 }

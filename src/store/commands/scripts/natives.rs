@@ -63,7 +63,8 @@ pub(super) fn all(lua: &Lua) -> mlua::Result<MultiValue> {
             // counts that work.
             Some(_) if budget.is_metered() => return budget.charge(lua, NATIVE_STEPS),
             Some(text) => budget.note_string(&text.as_bytes()),
-            // The steps are for values or table slots, which one instruction can copy again.
+            // Without a string, the steps are for values or table slots. One instruction can copy those
+            // again, so raise the surcharge on instructions.
             None => budget.note_lengths((steps as usize).min(VALUES_MAX) * STEP_BYTES, 0),
         }
         budget.charge(lua, NATIVE_STEPS.saturating_add(steps as u64))
@@ -194,7 +195,8 @@ fn call(lua: &Lua, budget: &Budget, host: &mut Host<'_>, table: &Table, count: u
 }
 
 /// Searches for a pattern. Returns the first and last position of the match and its captures, or nil, or
-/// `false` and a message.
+/// `false` and a message. `mode` is `plain` for a literal search, and otherwise names the calling Lua
+/// function.
 fn find(
     lua: &Lua,
     budget: &Budget,

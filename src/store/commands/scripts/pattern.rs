@@ -7,10 +7,11 @@ const CAPTURES_MAX: usize = 32;
 /// The most captures and repeated items that may be open at once.
 const DEPTH_MAX: usize = 200;
 
+/// A capture of the pattern. An `Open` one has begun at this position, and has not been closed yet.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Capture {
     Open(usize),
-    /// `()`
+    /// The empty capture `()`, which yields a position.
     Position(usize),
     Text(Range<usize>),
 }
@@ -85,6 +86,7 @@ impl<'a> Matcher<'a> {
         Ok(())
     }
 
+    /// Calls `sequence` one level deeper, within `DEPTH_MAX`.
     fn nested(&mut self, at: usize, pattern: &[u8]) -> Matched {
         if self.depth == DEPTH_MAX {
             return Err(Failure::Pattern("pattern too complex"));
@@ -95,6 +97,7 @@ impl<'a> Matcher<'a> {
         matched
     }
 
+    /// Matches all of `pattern` against the text from `at` on.
     fn sequence(&mut self, mut at: usize, mut pattern: &[u8]) -> Matched {
         loop {
             self.spend(1)?;
@@ -154,6 +157,8 @@ impl<'a> Matcher<'a> {
         Ok(self.text.get(at).is_some_and(|byte| matches(item, *byte)))
     }
 
+    /// Matches `item` with the quantifier `repeat`, followed by `rest`. `-` tries the fewest repetitions
+    /// first, and the others the most.
     fn expand(&mut self, at: usize, item: &[u8], repeat: u8, rest: &[u8]) -> Matched {
         let mut end = at;
         if repeat == b'-' {
@@ -176,6 +181,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
+    /// Begins a capture and matches `rest`. Removes the capture if that fails.
     fn open(&mut self, capture: Capture, at: usize, rest: &[u8]) -> Matched {
         if self.captures.len() == CAPTURES_MAX {
             return Err(Failure::Pattern("too many captures"));
@@ -188,6 +194,7 @@ impl<'a> Matcher<'a> {
         Ok(matched)
     }
 
+    /// Ends the innermost open capture and matches `rest`. Reopens the capture if that fails.
     fn close(&mut self, at: usize, rest: &[u8]) -> Matched {
         let open = |(index, capture): (usize, &Capture)| match capture {
             Capture::Open(start) => Some((index, *start)),
@@ -203,7 +210,7 @@ impl<'a> Matcher<'a> {
         Ok(matched)
     }
 
-    /// `%bxy`
+    /// Matches `%bxy`: text from `open` to the `close` that balances it.
     fn balanced(&mut self, at: usize, open: u8, close: u8) -> Matched {
         if self.text.get(at) != Some(&open) {
             return Ok(None);
@@ -219,7 +226,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// `%1`
+    /// Matches a back-reference such as `%1`.
     fn repeated(&mut self, at: usize, digit: u8) -> Matched {
         match digit.checked_sub(b'1').and_then(|index| self.captures.get(usize::from(index))).cloned() {
             Some(Capture::Text(range)) => {

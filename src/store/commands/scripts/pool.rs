@@ -17,6 +17,7 @@ use quorate_core::limits::MIB;
 use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 
+/// The memory of the interpreters that are dedicated to one script each.
 const INTERPRETER_BYTES_MAX: usize = 16 * MIB;
 /// Enough for all scripts that a group can load.
 const COMPILED_BYTES_MAX: usize = 32 * MIB;
@@ -34,10 +35,11 @@ struct Pool {
     scripts: SortedMap<String, Rc<Script>>,
     script_bytes: usize,
     /// The interpreters that have a script, with their sizes. The most recently used is the last.
-    owned: Vec<(Rc<Script>, Box<Interpreter>, usize)>,
-    owned_bytes: usize,
+    dedicated: Vec<(Rc<Script>, Box<Interpreter>, usize)>,
+    dedicated_bytes: usize,
     /// One without the optional libraries, and one with them.
     blank: [Option<Box<Interpreter>>; 2],
+    /// Counts the runs in blank interpreters, modulo `RUNS_PER_REPLACEMENT`.
     blank_runs: u32,
 }
 
@@ -80,19 +82,19 @@ pub(super) struct Lease {
     pub interpreter: Box<Interpreter>,
     script: Rc<Script>,
     /// Whether the interpreter keeps the script afterwards.
-    stays: bool,
+    keeps_script: bool,
 }
 
 impl Lease {
     /// Takes an interpreter for the script from the pool, or creates one. `budget` pays for compiling, if
     /// that is needed.
     pub fn take(state: &mut State, budget: &Budget, script: Rc<Script>) -> Result<Lease, CommandError> {
-        if let Some(interpreter) = POOL.with_borrow_mut(|pool| pool.take_owned(&script)) {
-            return Ok(Lease { interpreter, script, stays: true });
+        if let Some(interpreter) = POOL.with_borrow_mut(|pool| pool.take_dedicated(&script)) {
+            return Ok(Lease { interpreter, script, keeps_script: true });
         }
         if script.level < level::CAPACITY {
             let interpreter = Box::new(Interpreter::compiling(state, budget, &script.source)?);
-            return Ok(Lease { interpreter, script, stays: true });
+            return Ok(Lease { interpreter, script, keeps_script: true });
         }
         let (code, is_new) = match script.bytecode.get() {
             Some(code) => (code, false),
@@ -103,25 +105,25 @@ impl Lease {
         };
         // A script gets no interpreter of its own on its first run, because one whose text has data in it
         // never runs again.
-        let (blank, stays) = POOL.with_borrow_mut(|pool| {
-            (pool.blank[usize::from(code.has_libraries)].take(), !is_new && pool.admits())
+        let (blank, keeps_script) = POOL.with_borrow_mut(|pool| {
+            (pool.blank[usize::from(code.has_libraries)].take(), !is_new && pool.should_dedicate())
         });
         let mut interpreter =
             blank.unwrap_or_else(|| Box::new(Interpreter::blank(state, budget, code.has_libraries)));
         // A failure must cost the same on a replica that has just compiled the script, and on one that has not.
-        interpreter.load(code, stays).inspect_err(|_| budget.raise_to(code.steps))?;
-        Ok(Lease { interpreter, script, stays })
+        interpreter.load(code, keeps_script).inspect_err(|_| budget.raise_to(code.steps))?;
+        Ok(Lease { interpreter, script, keeps_script })
     }
 
     /// Returns the interpreter to the pool if it can run again.
     pub fn end(self) {
-        let Lease { mut interpreter, script, stays } = self;
-        if !interpreter.reset(stays) {
+        let Lease { mut interpreter, script, keeps_script } = self;
+        if !interpreter.reset(keeps_script) {
             return;
         }
-        POOL.with_borrow_mut(|pool| match script.bytecode.get().filter(|_| !stays) {
+        POOL.with_borrow_mut(|pool| match script.bytecode.get().filter(|_| !keeps_script) {
             Some(code) => pool.blank[usize::from(code.has_libraries)] = Some(interpreter),
-            None => pool.add_owned(script, interpreter),
+            None => pool.add_dedicated(script, interpreter),
         });
     }
 }
@@ -138,31 +140,31 @@ impl Pool {
         self.script_bytes -= self.scripts.insert(sha.into(), script).map_or(0, |old| old.bytes());
     }
 
-    fn take_owned(&mut self, script: &Rc<Script>) -> Option<Box<Interpreter>> {
-        let at = self.owned.iter().rposition(|(owner, ..)| Rc::ptr_eq(owner, script))?;
-        let (_, interpreter, bytes) = self.owned.remove(at);
-        self.owned_bytes -= bytes;
+    fn take_dedicated(&mut self, script: &Rc<Script>) -> Option<Box<Interpreter>> {
+        let at = self.dedicated.iter().rposition(|(owner, ..)| Rc::ptr_eq(owner, script))?;
+        let (_, interpreter, bytes) = self.dedicated.remove(at);
+        self.dedicated_bytes -= bytes;
         Some(interpreter)
     }
 
     /// Whether a further script gets an interpreter of its own.
-    fn admits(&mut self) -> bool {
+    fn should_dedicate(&mut self) -> bool {
         self.blank_runs = (self.blank_runs + 1) % RUNS_PER_REPLACEMENT;
-        self.owned_bytes < INTERPRETER_BYTES_MAX || self.blank_runs == 0
+        self.dedicated_bytes < INTERPRETER_BYTES_MAX || self.blank_runs == 0
     }
 
-    fn add_owned(&mut self, script: Rc<Script>, interpreter: Box<Interpreter>) {
+    fn add_dedicated(&mut self, script: Rc<Script>, interpreter: Box<Interpreter>) {
         // Twice the state's size covers its restore point, which is smaller than the state.
         let bytes = 2 * interpreter.bytes() + script.bytes();
         while self
-            .owned
+            .dedicated
             .first()
-            .is_some_and(|(.., oldest)| INTERPRETER_BYTES_MAX + oldest <= self.owned_bytes + bytes)
+            .is_some_and(|(.., oldest)| INTERPRETER_BYTES_MAX + oldest <= self.dedicated_bytes + bytes)
         {
-            self.owned_bytes -= self.owned.remove(0).2;
+            self.dedicated_bytes -= self.dedicated.remove(0).2;
         }
-        self.owned_bytes += bytes;
-        self.owned.push((script, interpreter, bytes));
+        self.dedicated_bytes += bytes;
+        self.dedicated.push((script, interpreter, bytes));
     }
 }
 
@@ -170,7 +172,7 @@ impl Pool {
 #[cfg(test)]
 pub(super) fn clear() -> (usize, usize) {
     let pool = POOL.take();
-    (pool.owned.len(), pool.blank.iter().flatten().count())
+    (pool.dedicated.len(), pool.blank.iter().flatten().count())
 }
 
 /// The scripts that have an interpreter, and the number of those that have bytecode.
@@ -178,6 +180,6 @@ pub(super) fn clear() -> (usize, usize) {
 pub(super) fn contents() -> (Vec<Rc<Script>>, usize) {
     POOL.with_borrow(|pool| {
         let compiled = pool.scripts.values().filter(|script| script.bytecode.get().is_some());
-        (pool.owned.iter().map(|(script, ..)| script.clone()).collect(), compiled.count())
+        (pool.dedicated.iter().map(|(script, ..)| script.clone()).collect(), compiled.count())
     })
 }

@@ -16,6 +16,7 @@ use quorate_core::limits::KIB;
 use std::ops::Range;
 
 const SCRIPT_BYTES_MAX: usize = 256 * KIB;
+/// The prefix of the names that the rewriter inserts. Scripts may not use it.
 const RESERVED: &[u8] = b"__quorate_";
 const KEY: &str = " __quorate_key(";
 const TEXT: &str = " __quorate_text(";
@@ -221,6 +222,7 @@ struct Rewriter<'a> {
     code: &'a [u8],
     tokens: Vec<Range<usize>>,
     at: usize,
+    /// The text to insert into `code`, each with its byte offset.
     insertions: Vec<(usize, &'static str)>,
 }
 
@@ -253,11 +255,14 @@ impl Rewriter<'_> {
         }
         self.at += 1;
     }
+    /// Skips an opening token, and everything up to and including its closing token.
     fn nested(&mut self) {
         self.at += 1;
         self.block();
     }
 
+    /// Advances past `[...]`. If that may be the target of an assignment, wraps the index in `KEY`, unless it
+    /// is a constant.
     fn index(&mut self) {
         let (first, before) = (self.at + 1, self.insertions.len());
         self.nested();
@@ -271,6 +276,8 @@ impl Rewriter<'_> {
         }
     }
 
+    /// Advances past an expression. Wraps each concatenation, and each left operand of a comparison that may
+    /// order strings, in `TEXT`.
     fn expression(&mut self) {
         let (mut first, mut concatenates) = (self.at, false);
         loop {
@@ -309,6 +316,7 @@ impl Rewriter<'_> {
                 .all(|(word, at)| self.token(at) == word.as_bytes())
     }
 
+    /// Advances past an operand and its unary operators. Wraps it in `BASE` if `^` follows.
     fn operand(&mut self) {
         while matches!(self.peek(), Role::Unary | Role::Minus) {
             self.at += 1;

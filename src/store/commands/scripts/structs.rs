@@ -23,6 +23,7 @@ impl<'a> Layout<'a> {
         Ok(Layout { rest: format, is_big_endian: false, alignment: 1 })
     }
 
+    /// Reads the decimal number after a format letter, or returns `default` if there is none.
     fn number(&mut self, default: usize) -> Result<usize, Failure> {
         let digits;
         (digits, self.rest) =

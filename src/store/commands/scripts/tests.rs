@@ -153,7 +153,8 @@ fn extreme_arguments_and_results_are_errors() {
     assert_eq!(eval("redis.call('set', 'k', ('x'):rep(3e6)) return #redis.call('get', 'k')"), ":3000000");
 }
 
-/// Each run of the tests has other addresses. If a change of the code moves these numbers, it needs a new feature level.
+/// Memory addresses differ in each run of the tests, and must not matter. If a change of the code moves these
+/// numbers, it needs a new feature level.
 #[test]
 fn the_budgets_end_a_script_at_a_fixed_point() {
     let stopped_at = |level, body: &str| {

@@ -72,6 +72,7 @@ mod compact {
     pub const FACTOR_MAX: u64 = 4;
 }
 
+/// The work of indexing a document, and the further work for each field, besides that for their values.
 const DOCUMENT_WORK: u64 = 128;
 const FIELD_WORK: u64 = 32;
 /// Filling this many bytes of an index is one unit of work.
@@ -86,6 +87,7 @@ pub(crate) struct Cost {
     pub work: u32,
 }
 
+/// The value of `Cost::work` that marks `Cost::bytes` as only an upper bound.
 const BOUND: u32 = u32::MAX;
 
 impl Cost {
@@ -184,7 +186,7 @@ pub(super) fn value_bytes(schema: &Schema, field: &Field, value: Value<'_>) -> u
         (FieldKind::Geo, _) => 2 * NUMBER_BYTES,
         (FieldKind::Vector(options), _) => vector_bytes(schema, &options, value.len()),
         (FieldKind::Text { .. }, _) if schema.is_compact => compact::TERM_BYTES + len + sort_key(),
-        // No charge is higher than at level 4.
+        // A tag. The surcharge for `SORTABLE` is capped, so that no charge is higher than at level 4.
         _ if schema.is_compact => {
             compact::TERM_BYTES + 2 * len + sort_key().min(TERM_BYTES - compact::TERM_BYTES)
         }
@@ -260,6 +262,7 @@ impl<'a> Stored<'a> {
     }
 }
 
+/// The charge of one index, and its parts by document.
 #[derive(PartialEq, Debug)]
 pub(crate) struct Account {
     /// The cost of each document, by a hash of its key.
@@ -305,6 +308,7 @@ impl Account {
         if self.is_exempt { [0; 2] } else { [self.bytes, self.bounds] }
     }
 
+    /// The document's bound, if the account does not have its exact charge yet.
     pub fn bound_for(&self, key: &[u8]) -> Option<u64> {
         self.documents.get(&hashed(key)).filter(|cost| cost.work == BOUND).map(|cost| cost.bytes.into())
     }
@@ -320,6 +324,7 @@ impl Account {
         cost.map_or(0, |cost| cost.bytes.into())
     }
 
+    /// Replaces a document's cost, or removes it with `None`, and updates the sums.
     pub fn set(&mut self, key: &[u8], cost: Option<Cost>) {
         let old = match cost {
             Some(cost) => self.documents.insert(hashed(key), cost),

@@ -45,6 +45,7 @@ type Written<'a> = SortedMap<&'a [u8], Option<&'a [u8]>>;
 /// What a command would do to all indexes.
 #[derive(Default)]
 struct Effect {
+    /// The new charges of the written documents. `freed` is the sum of their old charges.
     added: u64,
     freed: u64,
     work: u64,
@@ -110,6 +111,7 @@ pub(super) fn free_bytes(state: &State) -> u64 {
     if state.entry.eviction.checks_fit { free.min(eviction::emptied(state).free(state.level)) } else { free }
 }
 
+/// Whether `bytes` more fit. Before it says no, it replaces all bounds with exact charges.
 fn fits(state: &mut State, bytes: u64) -> bool {
     if free_bytes(state) < bytes {
         state.local.search.complete_accounts(&mut state.table, Pass::ExactCharges);

@@ -1,8 +1,9 @@
 //! [`Pipeline`]: the steps of `FT.AGGREGATE`, which turn the matches of a query into rows.
 //!
-//! Every property name has a position in the rows. A value of a document that no step reads is fetched only
-//! for the rows of the reply. A *slot* is a document's number in its index. "Legacy" means the rules of
-//! feature level 3.
+//! A `Step` is what the client has sent, and a `Stage` is a step whose names have been resolved. Every
+//! property name has a position in the rows, and a *cell* is one value of a row. A value of a document that
+//! no step reads is fetched only for the rows of the reply. A *slot* is a document's number in its index.
+//! "Legacy" means the rules of feature level 3.
 
 use super::arguments::{Arguments, Parsed, error, limit, quoted, unsupported};
 use super::cost::Meter;
@@ -109,7 +110,7 @@ impl<'a> Step<'a> {
 fn merge_sorts_and_limits(steps: Vec<Step<'_>>) -> Option<Vec<Step<'_>>> {
     let (mut merged, mut steps) = (Vec::new(), steps.into_iter().peekable());
     while let Some(first) = steps.next() {
-        let (mut place, mut keys, mut skipped, mut kept) = (None, Vec::new(), 0, None);
+        let (mut target, mut keys, mut skipped, mut kept) = (None, Vec::new(), 0, None);
         let rest = std::iter::from_fn(|| steps.next_if(|step| !matches!(step, Step::Group { .. })));
         for step in std::iter::once(first).chain(rest) {
             match step {
@@ -125,9 +126,9 @@ fn merge_sorts_and_limits(steps: Vec<Step<'_>>) -> Option<Vec<Step<'_>>> {
                     continue;
                 }
             }
-            place.get_or_insert(merged.len());
+            target.get_or_insert(merged.len());
         }
-        if let Some(at) = place {
+        if let Some(at) = target {
             merged.insert(at, Step::Limit { offset: skipped, count: kept.unwrap_or(SORTED_ROWS) });
             merged.insert(at, Step::Sort { words: keys, max: 0 });
         }
@@ -145,9 +146,12 @@ pub(super) struct Pipeline {
     /// misspelling.
     undeclared: Vec<usize>,
     stages: Vec<Stage>,
+    /// Whether the steps have `LOAD *`.
     loads_all: bool,
+    /// Whether a `GROUPBY` has been added, after which rows no longer belong to documents.
     pub is_grouped: bool,
     is_legacy: bool,
+    /// The total number of operands and operators in the expressions.
     instructions: usize,
 }
 
@@ -212,7 +216,7 @@ impl Pipeline {
         }
         let (position, old) = (self.columns.len(), self.find(name));
         match self.visible.iter_mut().find(|other| Some(**other) == old) {
-            Some(place) if !self.is_legacy => *place = position,
+            Some(target) if !self.is_legacy => *target = position,
             _ => {
                 self.visible.retain(|other| Some(*other) != old);
                 self.visible.push(position);
@@ -390,8 +394,8 @@ impl Pipeline {
         is_shown && self.loads_all || self.columns.iter().any(is_in_record)
     }
 
-    /// The values of a document that the steps read. Adds the bytes that it has copied from the record to
-    /// `bytes`.
+    /// The values of a document that the steps read, which may have been read in advance. Adds the bytes that
+    /// it has copied from the record to `bytes`.
     pub fn cells(&self, context: Context<'_>, slot: u32, bytes: &mut usize) -> Parsed<Vec<Cell>> {
         if let Some((cells, loaded, work)) = context.evaluator.records.rows.borrow_mut().remove(&slot) {
             *bytes += loaded;
@@ -485,6 +489,8 @@ impl Pipeline {
         Ok(pairs)
     }
 
+    /// Reads one value for a step: from the index if that has it in the right form, and otherwise from the
+    /// record.
     fn read(&self, column: &Column, found: &Found<'_>, bytes: &mut usize) -> Parsed<Cell> {
         if let Origin::Field(field) = column.origin
             && let Some(cell) = found.indexed(field)

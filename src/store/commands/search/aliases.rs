@@ -26,8 +26,9 @@ pub(super) fn resolve(state: &State, name: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// FT.ALIASADD, FT.ALIASUPDATE and FT.ALIASDEL. If `MARKER` precedes the index's name, a coordinator has
-/// already checked that the index exists.
+/// FT.ALIASADD, FT.ALIASUPDATE and FT.ALIASDEL. `MARKER` is a special argument that only a coordinator (the
+/// node that runs a command across partitions) sends. Before the index's name, it says that the coordinator
+/// has already checked that the index exists.
 pub(super) fn change(state: &mut State, op: Op, name: &[u8], args: Args<'_>) -> Outcome {
     let (old, new) = (
         resolve(state, name),
@@ -57,6 +58,7 @@ pub(super) fn change(state: &mut State, op: Op, name: &[u8], args: Args<'_>) -> 
     Ok(())
 }
 
+/// The aliases of an index that are stored in this partition.
 fn of(state: &State, index: &[u8]) -> Vec<Vec<u8>> {
     let all = definitions(state).into_iter().flat_map(|all| all.items());
     all.filter(|it| alias_target(it.value()) == Some(index)).map(|it| it.name().to_vec()).collect()

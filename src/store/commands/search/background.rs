@@ -1,5 +1,6 @@
-//! The work on search indexes that the store's host may do on other threads: building the HNSW graphs of
-//! vector fields, and saving and loading indexes. A group has one such job at a time.
+//! The work on search indexes that the store's host (the agent that drives it) may do on other threads:
+//! building the HNSW graphs of vector fields, and saving and loading indexes. A group has one such job at a
+//! time.
 
 use super::containment::contain;
 use super::index::Index;
@@ -61,6 +62,7 @@ pub enum IndexHold {
 }
 
 impl Search {
+    /// Takes in the results of finished graph work, and counts that work as unsaved.
     fn settle_graphs(&mut self) {
         for index in self.indexes.values_mut() {
             let work: usize = index.all_vectors_mut().map(Vectors::settle).sum();
@@ -97,9 +99,14 @@ impl Search {
         None
     }
 
-    /// The image of the next index that is worth saving. `is_occasion` says that the group is idle, or has
-    /// begun a snapshot.
-    pub(crate) fn image(&mut self, table: &mut Table, now: Stamp, is_occasion: bool) -> Option<IndexImage> {
+    /// A snapshot of the next index that is worth saving. Less unsaved work is enough if the group is idle,
+    /// or has begun a snapshot of its own state.
+    pub(crate) fn image(
+        &mut self,
+        table: &mut Table,
+        now: Stamp,
+        is_idle_or_snapshotting: bool,
+    ) -> Option<IndexImage> {
         if !self.is_current(table) || self.hold != IndexHold::None {
             return None;
         }
@@ -111,7 +118,7 @@ impl Search {
         }
         let is_due = |index: &&mut Index| {
             let cost = index.resident_bytes() as usize;
-            let work_min = if is_occasion {
+            let work_min = if is_idle_or_snapshotting {
                 UNSAVED_WORK_MIN.max(cost)
             } else {
                 UNSAVED_WORK_MAX.max(WORK_PER_SAVE * cost)
@@ -138,6 +145,8 @@ impl Search {
         (self.is_building, self.is_graph_behind) = (true, true);
     }
 
+    /// Gives loaded contents to the index with the same definition, unless its scan has already begun. If
+    /// there is no such index, keeps them for one that may be created later.
     pub(crate) fn adopt(&mut self, SavedIndex { index: saved, .. }: SavedIndex) {
         match self.indexes.values_mut().find(|index| index.schema.id == saved.schema.id) {
             Some(index) if index.next_bucket == 0 => index.adopt(*saved),
@@ -148,6 +157,8 @@ impl Search {
         (self.is_building, self.is_graph_behind) = (true, true);
     }
 
+    /// Postpones or resumes the building of indexes. On resuming, discards the loaded contents that no index
+    /// has adopted.
     pub(crate) fn set_hold(&mut self, hold: IndexHold) {
         self.hold = hold;
         if hold == IndexHold::None {

@@ -46,11 +46,13 @@ pub(crate) struct Columns {
     pub schema: Arc<Schema>,
     /// One column for each field.
     pub all: Vec<Column>,
+    /// The one dictionary that all `TEXT` fields share.
     pub text: Dictionary,
     /// The documents by their weighted number of words. `length` is the sum of those numbers. All lengths are
     /// 0 below `level::METERING`.
     pub by_length: BTreeMap<u32, Slots>,
     pub length: u64,
+    /// A histogram of the values' sizes, for estimating the work of a search.
     pub sizes: Sizes,
     /// The number of entries in the ordered sets. `bytes` is the size of the cells and sort keys.
     ordered: usize,
@@ -61,6 +63,7 @@ fn set(slots: &mut Slots, slot: u32, is_member: bool) {
     if is_member { add(slots, slot) } else { _ = slots.remove(slot) }
 }
 
+/// Adds or removes an entry. Returns the change in the set's size.
 fn set_ordered<T: Ord>(all: &mut SortedSet<T>, entry: T, is_member: bool) -> isize {
     if is_member { all.insert(entry).into() } else { -isize::from(all.remove(&entry)) }
 }
@@ -77,8 +80,10 @@ impl Columns {
             _ => Column::default(),
         };
         let all = schema.fields.iter().map(|field| column(field.kind)).collect();
-        let is_only = |_: &usize| schema.text_count == 1 && level::METERING <= schema.level;
-        let text = Dictionary::new(schema.fields.iter().position(Field::is_searched_text).filter(is_only));
+        let is_only_text_field = |_: &usize| schema.text_count == 1 && level::METERING <= schema.level;
+        let text = Dictionary::new(
+            schema.fields.iter().position(Field::is_searched_text).filter(is_only_text_field),
+        );
         let (by_length, length, sizes, ordered, bytes) = Default::default();
         Columns { schema, all, text, by_length, length, sizes, ordered, bytes }
     }
@@ -147,6 +152,8 @@ impl Columns {
         data
     }
 
+    /// Appends the cell of a text or tag field to `out`, and adds its terms to the dictionary. Reuses the
+    /// `old` cell if its digest shows that the strings are unchanged.
     fn encode_terms(
         &mut self,
         at: usize,
@@ -217,6 +224,7 @@ impl Columns {
         self.bytes = self.bytes + new.len() - old.len();
     }
 
+    /// Adds one cell to its field's column if `is_member`, and otherwise removes it.
     fn count(&mut self, slot: u32, field: usize, cell: &[u8], is_member: bool, budget: &mut Budget) {
         if cell.is_empty() {
             return;
@@ -247,6 +255,7 @@ impl Columns {
         }
     }
 
+    /// Adds (`sign` 1) or removes (-1) a cell's sort key and postings.
     fn count_terms(&mut self, slot: u32, field: usize, terms: Terms<'_>, sign: isize, budget: &mut Budget) {
         if self.schema.fields[field].has("SORTABLE") {
             let first = self.first(field, terms).expect("a sortable field keeps its first string");
@@ -255,11 +264,12 @@ impl Columns {
             let added = set_ordered(&mut self.all[field].texts, (key, slot), 0 < sign);
             self.ordered = self.ordered.wrapping_add_signed(added);
         }
-        let (counted, place) = (terms.counted(), (field, self.schema.stemming(field).is_some()));
+        let (counted, field_and_stemming) = (terms.counted(), (field, self.schema.stemming(field).is_some()));
         let dictionary = self.dictionary_mut(field);
         dictionary.prefetch(counted.iter().map(|(id, _)| *id));
-        let count =
-            |(id, count): &&(u32, u32)| dictionary.count(place, slot, *id, sign as i64 * i64::from(*count));
+        let count = |(id, count): &&(u32, u32)| {
+            dictionary.count(field_and_stemming, slot, *id, sign as i64 * i64::from(*count))
+        };
         let (words, column) = (counted.iter().filter(count).count(), &mut self.all[field]);
         column.word_count = column.word_count.wrapping_add_signed(sign * words as isize);
         column.length = column.length.wrapping_add_signed((sign * terms.count as isize) as i64);

@@ -4,6 +4,10 @@
 //! blob::PREFIX · "indexes"   a record of `Kind::Index`: index name -> its FT.CREATE command, as in a batch, with the flags below;
 //!                            alias -> its FT.ALIASADD
 //! ```
+//!
+//! For an index that spans partitions, a *coordinator* on the client's node sends a command to each
+//! partition. Such a command has the special argument `MARKER` after the index's name, and a read then asks a
+//! `Question`. An index's *account* holds the bytes that it is charged against the memory limit.
 
 use super::account::Account;
 use super::admission::{admit_index, free_bytes};
@@ -48,7 +52,8 @@ const FLAG_METERING: u8 = 0x10;
 const FLAG_CHARGED: u8 = 0x20;
 /// The index has the lower memory charges of `level::CAPACITY`.
 const FLAG_COMPACT: u8 = 0x40;
-/// See `Account::is_exempt`.
+/// The index has an account, but does not count against the memory limit, because it did not fit when
+/// charging began (`Account::is_exempt`).
 const FLAG_EXEMPT: u8 = 0x80;
 
 pub(super) const EXISTS: &str = "Index already exists";
@@ -57,6 +62,9 @@ pub(super) const INTERNAL_ERROR: &str =
 const SPANS_PARTITIONS: &str = "CROSSSLOT the index covers keys of other partitions; send the command to a node without MULTI or ONCE, \
                                 and give the index a name without a {hash tag}";
 
+/// Executes an `FT.*` command. It resolves an alias, checks the user's permissions, and refuses an index that
+/// spans partitions unless a coordinator has sent the command. The reply to a coordinator's question begins
+/// with this partition's definition of the index.
 pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut rest = args.clone();
     let name = rest.next().unwrap_or_default();
@@ -67,7 +75,8 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
     let question = Question::of(rest.clone(), state.level).filter(|_| op.is_read());
     let op = if question == Some(Question::Info) { Op::FtInfo } else { op };
     let alias = op.is_read().then(|| aliases::resolve(state, name)).flatten();
-    // A coordinator asks the partitions again, with the name of the index.
+    // For an alias, reply with only its definition. The coordinator then asks the partitions again, with the
+    // name of the index.
     let question = question.map(|asked| if alias.is_some() { Question::Definition } else { asked });
     let name = alias.as_deref().filter(|_| question.is_none()).unwrap_or(name);
     let is_part = question.is_some()
@@ -183,7 +192,7 @@ pub(crate) fn creating_commands(table: &crate::table::Table) -> Vec<Vec<Vec<u8>>
     definitions.filter_map(|it| words(it.2)).collect()
 }
 
-/// The arguments that make an index or alias with the meaning of a stored one, from level 6 on.
+/// The arguments that recreate a stored index or alias with the same meaning. They need feature level 6.
 pub(super) fn creating_arguments(definition: &[u8]) -> Vec<&[u8]> {
     let mut words = Vec::from_iter(Frames::new(definition).flat_map(|frame| frame.args()));
     let is_index = Frames::new(definition).any(|frame| frame.opcode == Op::FtCreate as u8);
@@ -232,6 +241,7 @@ pub(super) fn unknown_index(name: &[u8]) -> CommandError {
     error(format_args!("Unknown index name {}: no such index", quoted(name)))
 }
 
+/// Parses a stored definition, by the rules that its flags name. `None` for an alias.
 pub(super) fn schema_of(definition: &[u8]) -> Option<Schema> {
     let frame = Frames::new(definition).next().filter(|frame| frame.opcode == Op::FtCreate as u8)?;
     let mut args = frame.args();
@@ -405,7 +415,8 @@ fn create(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> O
             _ if is_charged => FLAG_CHARGED,
             _ => 0,
         };
-    // The flags say which rules apply, so an index and its copy store the same bytes.
+    // Leave the option `LEVEL3` out of the stored definition. The flags already say which rules apply, and so
+    // an index and its copy store the same bytes.
     let options = after_level_3_option(options.clone(), state.level).unwrap_or(options);
     batch::write(&mut definition, Op::FtCreate, flags, [name].into_iter().chain(options));
     admit_definition(state, name, &definition)?;
@@ -441,6 +452,8 @@ pub(super) fn admit_definition(state: &State, name: &[u8], definition: &[u8]) ->
     Ok(())
 }
 
+/// Computes the account of a new index, or takes the one computed in advance. Refuses the index if it does
+/// not fit beside `growth` more bytes of records.
 fn open_account(state: &mut State, schema: Schema, args: Args<'_>, growth: usize) -> Parsed<Account> {
     state.local.search.charge_changes(&mut state.table);
     let name = args.clone().next().unwrap_or_default();

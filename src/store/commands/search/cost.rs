@@ -58,10 +58,12 @@ impl Meter {
         self.limit.get().is_some()
     }
 
+    /// Adds work without checking the limits.
     pub fn add(&self, work: usize) {
         self.spent.set(self.spent().saturating_add(work as u64));
     }
 
+    /// Adds work that has been done, and fails if a limit is exceeded.
     pub fn charge(&self, work: usize) -> Parsed<()> {
         self.add(work);
         self.check(self.spent())
@@ -83,7 +85,8 @@ impl Meter {
         self.spent().saturating_sub(self.allowed.get()) as usize
     }
 
-    /// Sets the limits, and reserves the work of finding the matches.
+    /// Sets the limits, and reserves the work of finding the matches. `graph_work` is the expected work of an
+    /// HNSW search, if the query can use one.
     pub fn admit(
         &self,
         request: &Request,
@@ -134,6 +137,7 @@ impl Meter {
 pub(crate) struct Sizes {
     /// The number of values and their bytes, by field and by the logarithm of the size.
     buckets: SortedMap<(usize, u32), (usize, usize)>,
+    /// The bytes of all values.
     pub total: usize,
 }
 
@@ -206,6 +210,8 @@ impl Lookups {
         }
     }
 
+    /// Estimates the documents in the union of posting lists with these lengths. Returns `all` if there are
+    /// too many lists to count.
     fn union(&mut self, lengths: &mut dyn Iterator<Item = usize>, all: usize) -> usize {
         let (count, sum) =
             lengths.take(LISTS_MAX + 1).fold((0, 0), |(count, sum), len| (count + 1, sum + len));
@@ -222,6 +228,7 @@ struct Texts {
     bytes: usize,
 }
 
+/// Estimates the work of finding, testing and ranking the matches of a request.
 fn scan_work(request: &Request, index: &Index) -> usize {
     let query = &request.query;
     let mut size = Lookups::default();
@@ -245,6 +252,7 @@ fn scan_work(request: &Request, index: &Index) -> usize {
         .saturating_add(seeking + nearest + ranking + 500 * kept)
 }
 
+/// Estimates the work of testing `tested` documents against a clause.
 fn clause_work(node: &Node, query: &Query, index: &Index, tested: usize, texts: Texts) -> usize {
     let of = |node| clause_work(node, query, index, tested, texts);
     let bytes = |field: &usize| index.columns.sizes.largest(*field, tested);

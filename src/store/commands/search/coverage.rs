@@ -8,6 +8,7 @@ pub(super) struct Coverage(Vec<Prefix>);
 
 struct Prefix {
     bytes: Vec<u8>,
+    /// The name of the index.
     index: Arc<[u8]>,
     /// The last earlier prefix that this one begins with.
     parent: Option<usize>,
@@ -36,8 +37,8 @@ impl Coverage {
         self.matches(key).filter(move |_| is_indexed).map(|at| &self.0[at].index)
     }
 
-    /// The positions of the prefixes of `key`. Each of them is also a prefix of the key's predecessor in the
-    /// sorted list.
+    /// The positions of the stored prefixes that `key` begins with. Each of them is also a prefix of the last
+    /// entry that sorts at or before `key`, so it is enough to follow that entry's `parent` links.
     fn matches(&self, key: &[u8]) -> impl Iterator<Item = usize> {
         let last = self.0.partition_point(|prefix| &prefix.bytes[..] <= key).checked_sub(1);
         let shared =

@@ -34,6 +34,7 @@ pub(super) struct Word {
     pub stem: Option<u32>,
 }
 
+/// The document lists of one term.
 #[derive(Clone, Default)]
 struct Lists {
     /// The number of words that have this term as their stem.
@@ -83,11 +84,13 @@ impl Lists {
 pub(crate) struct Dictionary {
     /// A B-tree, because a hash table would pause the shard when it grows.
     ids: BTreeMap<Term, u32>,
+    /// The text and the stem of each id.
     pub(super) words: Pages<Word>,
     /// The lists of each id, in pages of `LISTS_PER_PAGE`, so that growing does not pause the shard either.
     lists: Vec<Vec<Lists>>,
     /// All ids are below this.
     pub(super) end: u32,
+    /// The ids below `end` that can be reused.
     free: Vec<u32>,
     /// The field that scores depend on, if there is only one. Most of its words then need one list of documents, not two.
     scored_field: Option<usize>,
@@ -125,10 +128,10 @@ impl Dictionary {
     /// Measures the next page in rotation, and the pages that have new terms.
     #[cold]
     fn measure(&mut self) {
-        let turn = (self.changes / CHANGES_PER_MEASUREMENT) as usize % self.lists.len();
+        let next_page = (self.changes / CHANGES_PER_MEASUREMENT) as usize % self.lists.len();
         let unmeasured = self.page_bytes.len().saturating_sub(1)..self.lists.len();
         self.page_bytes.resize(self.lists.len(), 0);
-        for page in unmeasured.chain([turn]) {
+        for page in unmeasured.chain([next_page]) {
             let bytes = self.lists[page].iter().map(Lists::allocated_bytes).sum();
             self.list_bytes = self.list_bytes + bytes - std::mem::replace(&mut self.page_bytes[page], bytes);
         }
@@ -257,6 +260,8 @@ impl Dictionary {
         has_changed
     }
 
+    /// Adds a document to a term's impacts if `is_member`, and otherwise removes it. `form` says whether the
+    /// term counts as a word or as a stem.
     #[inline]
     pub(super) fn set_impact(&mut self, (form, id): (Form, u32), slot: u32, frequency: u64, is_member: bool) {
         let Lists { impacts, has_own_impacts, .. } = self.lists_mut(id);
@@ -299,6 +304,7 @@ impl Dictionary {
         self.postings_of(field, self.id(stem)?)
     }
 
+    /// The postings that also serve as the term's impacts, if it has no list of its own for those.
     fn shared_impacts(&self, id: u32) -> Option<&Postings> {
         self.postings_of(self.scored_field.filter(|_| !self.lists(id).has_own_impacts)?, id)
     }

@@ -15,14 +15,18 @@ use std::sync::Arc;
 pub(super) type Key = Arc<[u8]>;
 pub(super) type Fingerprint = [u8; 16];
 
+/// The kind of a cell's value, in the bits `KIND` of its flags.
 pub(super) const NULL: u8 = 1;
 pub(super) const TERMS: u8 = 2;
 pub(super) const NUMBERS: u8 = 3;
 pub(super) const VECTOR: u8 = 4;
 const KIND: u8 = 0x07;
+/// The first string is a plain value, and not an element of an array.
 pub(super) const IS_PLAIN: u8 = 0x08;
+/// The field sorts as a JSON null, or by the text of a JSON array, instead of by its indexed value.
 pub(super) const SORTS_AS_NULL: u8 = 0x10;
 pub(super) const SORTS_AS_ARRAY: u8 = 0x20;
+/// The cell has the optional part `digest`, or `first`.
 pub(super) const HAS_DIGEST: u8 = 0x40;
 pub(super) const HAS_FIRST: u8 = 0x80;
 
@@ -30,11 +34,13 @@ pub(super) const HAS_FIRST: u8 = 0x80;
 pub(crate) struct Document {
     pub key: Key,
     pub data: Arc<[u8]>,
+    /// When the record, or the next of its fields, expires. Zero if nothing does.
     pub deadline: Stamp,
     /// A hash of the record that the document was read from. All zeros if that record keeps parts of its
     /// value in other records.
     pub fingerprint: Fingerprint,
-    /// Zero unless the index has the charges of `level::CAPACITY`.
+    /// The document's memory charge and indexing work. Zero unless the index has the charges of
+    /// `level::CAPACITY`.
     pub cost: Cost,
     /// The weighted number of words, without stop words.
     pub length: u32,
@@ -85,6 +91,7 @@ pub(crate) enum Value<'a> {
     Vector,
 }
 
+/// The words or tags of a cell, as ids in the dictionary.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Terms<'a> {
     pub count: usize,
@@ -99,6 +106,8 @@ pub(crate) struct Terms<'a> {
     ids: &'a [u8],
 }
 
+/// Where to find a field's first string: only in the record, in the dictionary as the first term, or in the
+/// cell.
 #[derive(Clone, Copy, Default)]
 pub(crate) enum First<'a> {
     #[default]

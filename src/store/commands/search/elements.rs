@@ -145,6 +145,7 @@ fn sum(a: &[f64], b: &[f64], term: impl Fn(f64, f64) -> f64) -> f64 {
     lanes.into_iter().chain(a_rest.iter().zip(b_rest).map(|(a, b)| term(*a, *b))).sum()
 }
 
+/// The bits of `number` after rounding to the 16-bit float type `T`.
 fn narrow<T: Float>(number: f32) -> u16
 where
     Single: FloatConvert<T>,

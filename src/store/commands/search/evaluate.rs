@@ -51,6 +51,8 @@ impl Evaluator<'_> {
         Some(vectors.quantizer().bounds(&probe.target, vectors.code(slot)?, 1.0))
     }
 
+    /// The exact distance of a document from a probe. `None` if it has no vector or, from feature level 4 on,
+    /// lies beyond the probe's radius.
     pub fn distance(self, probe: usize, slot: u32, budget: &mut Budget) -> Option<f64> {
         let radius = if self.query.is_legacy() { f64::INFINITY } else { self.query.probes[probe].radius };
         budget.spend(self.query.probes[probe].work() / 4);
@@ -58,6 +60,8 @@ impl Evaluator<'_> {
         self.exact_distance(probe, slot, budget).filter(|distance| *distance <= radius)
     }
 
+    /// Whether a document is within a probe's radius. It reads the exact vector only if the bounds cannot
+    /// decide.
     fn is_near(self, probe: usize, slot: u32, budget: &mut Budget) -> bool {
         let radius = self.query.probes[probe].radius;
         budget.spend(self.query.probes[probe].work() / 4);
@@ -154,6 +158,8 @@ impl Evaluator<'_> {
         (0 < count).then(|| self.saturated(field, count, document))
     }
 
+    /// Tests whether a document has a word with this stem in the field, and returns its score. With
+    /// `skips_stopword`, occurrences of the stem itself do not count, because it is a stop word.
     fn test_stem(
         self,
         field: usize,
@@ -185,6 +191,8 @@ impl Evaluator<'_> {
         })
     }
 
+    /// BM25's inverse document frequency of a term in one field, over all partitions if their statistics are
+    /// known.
     fn idf(self, field: usize, term: &[u8], postings: &Postings) -> f64 {
         let (all, containing) = match self.query.corpus.as_ref().filter(|it| it.field_length(field).is_some())
         {
@@ -216,6 +224,7 @@ impl Evaluator<'_> {
         score::of_terms(self, document, fields, terms)
     }
 
+    /// The score of the `matched` tags, or `None` if there are none.
     fn score_tags<'t, const SCORES: bool>(
         self,
         field: usize,

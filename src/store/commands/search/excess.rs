@@ -20,11 +20,12 @@ use quorate_core::base::{Stamp, level};
 
 /// The most bytes that a document's indexed values may have.
 pub(super) const INDEXED_BYTES_MAX: usize = 4 << 20;
+/// The most bytes of values that an index reads from a document that was stored above `INDEXED_BYTES_MAX`.
 pub(super) const READ_BYTES_MAX: usize = if cfg!(test) { 8 << 20 } else { 64 << 20 };
 /// The bytes that a JSON value other than a string counts as.
 const SCALAR_BYTES: usize = 4;
-/// An estimate of path visits up to this is certain to be within `VISITS_MAX`. The margin covers the visit
-/// that each segment of each path costs.
+/// A path visit is one JSON value that a path examines. An estimate of the visits up to this is certain to be
+/// within `VISITS_MAX`. The margin covers the visit that each segment of each path costs.
 const SAFE_VISITS_MAX: usize = VISITS_MAX * 3 / 4;
 
 /// The bytes and path visits that the fields of one document have used so far.

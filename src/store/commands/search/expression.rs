@@ -1,4 +1,4 @@
-//! [`Expression`]: the arithmetic, comparisons and logic of `APPLY` and `FILTER` in `FT.AGGREGATE`.
+//! [`Expression`]: the arithmetic, comparisons and logic of `APPLY` and `FILTER` in `FT.AGGREGATE`. "Legacy" means the rules of feature level 3.
 
 use super::arguments::{Parsed, choose, error, limit, parse_number, quoted};
 use super::cost::Meter;
@@ -51,7 +51,7 @@ enum Unary {
 
 #[derive(Clone, Copy)]
 enum Binary {
-    /// One operand with this truth value decides the result.
+    /// `||` (true) or `&&` (false). One operand with this truth value decides the result.
     Logic(bool),
     Compare(fn(Ordering) -> bool),
     Compute(fn(f64, f64) -> f64),
@@ -264,6 +264,8 @@ impl Parser<'_, '_> {
         self.rest.strip_prefix(token.as_bytes()).map(|rest| self.rest = rest).is_some()
     }
 
+    /// Compiles a chain of operands that are joined by the operators of `OPERATORS[precedence]` or tighter
+    /// ones.
     fn binary(&mut self, precedence: usize, depth: usize) -> Parsed<()> {
         let Some(operators) = OPERATORS.get(precedence) else { return self.operand(depth + 1) };
         self.binary(precedence + 1, depth)?;
@@ -315,6 +317,8 @@ impl Parser<'_, '_> {
         Ok(())
     }
 
+    /// Compiles the arguments of a function call, and returns the instruction that calls it. In `known`, `Ok`
+    /// marks a function of `FUNCTIONS`, and `Err` one of `functions::ALL`.
     fn call(&mut self, depth: usize) -> Parsed<Instruction> {
         let later = functions::ALL.iter().filter(|_| !self.is_legacy).map(|it| (it.0, Err(*it)));
         let known = Vec::from_iter(FUNCTIONS.iter().map(|it| (it.0, Ok(it.1))).chain(later));

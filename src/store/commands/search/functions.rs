@@ -85,6 +85,7 @@ fn date(cell: &Cell) -> Option<OffsetDateTime> {
     OffsetDateTime::from_unix_timestamp(cell.as_number().filter(|seconds| 0.0 <= *seconds)? as i64).ok()
 }
 
+/// The start of the minute, hour or day that contains `at`, given its length in `seconds`.
 fn start(at: OffsetDateTime, seconds: i64) -> i64 {
     at.unix_timestamp() / seconds * seconds
 }

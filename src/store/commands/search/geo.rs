@@ -13,6 +13,7 @@ pub(super) const UNITS: &[(&str, f64)] = &[("m", 1.0), ("km", 1000.0), ("mi", 16
 pub(super) const DISTANCE_WORK: usize = 96;
 /// The ordered index has bands of latitude, each about 5 km high, and orders the points of a band by longitude.
 const BANDS_PER_DEGREE: f64 = 20.0;
+/// The resolution of a longitude within a band.
 const STEPS_PER_DEGREE: f64 = 1e6;
 
 pub(super) type Point = [f64; 2];

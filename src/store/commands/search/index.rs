@@ -47,12 +47,14 @@ pub(crate) struct Index {
     pub schema: Arc<Schema>,
     /// What the index is charged against the memory limit. `None` below `level::METERING`.
     pub account: Option<Account>,
+    /// The slot of each document, by its key.
     pub slots: BTreeMap<Key, u32>,
     /// The slots that have a document.
     pub live: Slots,
     pub(super) documents: Pages<Option<Document>>,
     /// All slots are below this.
     pub slot_end: u32,
+    /// The slots below `slot_end` that can be reused.
     free: Vec<u32>,
     key_bytes: usize,
     pub columns: Columns,
@@ -231,6 +233,7 @@ impl Index {
         self.excessive.first().filter(|_| self.bytes_max == READ_BYTES_MAX)
     }
 
+    /// Whether the index has panicked so often that it is unusable until the node restarts.
     pub fn is_broken(&self) -> bool {
         REBUILDS_MAX <= self.rebuilds
     }
@@ -255,6 +258,8 @@ impl Index {
         keys.into_keys()
     }
 
+    /// A key that must be read again: an adopted document that the scan has not found, or one that has
+    /// expired.
     fn outdated_key(&self, now: Stamp) -> Option<&Key> {
         let expired = || self.deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, key)| key);
         self.unverified
@@ -267,7 +272,8 @@ impl Index {
     /// After the scan, removes the documents that the scan has not found and those that have expired.
     pub fn tidy(&mut self, table: &Table, now: Stamp, budget: &mut Budget) {
         while let Some(key) = self.outdated_key(now).filter(|_| !budget.is_spent()).cloned() {
-            // An adopted index has forgotten its failures, but not their deadlines.
+            // Drop the deadline here, because it may belong to a failure that an adopted index has forgotten.
+            // `read` would not remove such a deadline.
             if self.deadlines.first().is_some_and(|(deadline, first)| *deadline <= now && *first == key) {
                 self.deadlines.pop_first();
             }
@@ -333,6 +339,8 @@ impl Index {
         }
     }
 
+    /// Reads the record of `key`, and indexes it, records it as a failure, or removes it. If updating the
+    /// index panics, the index is rebuilt without this key.
     fn read(&mut self, table: &Table, now: Stamp, key: &[u8], budget: &mut Budget) {
         let (schema, before, mut allowance) = (&self.schema, budget.spent, Allowance::new(self.bytes_max));
         let record = table
@@ -380,6 +388,8 @@ impl Index {
         };
     }
 
+    /// Replaces whatever the index has for `key` with a document, with a failure, or with nothing if
+    /// `reading` is `None`.
     fn replace(&mut self, key: &[u8], reading: Option<Reading>, budget: &mut Budget) {
         let old = self.take(key);
         let Some(Reading { inputs, deadline, fingerprint, cost, is_excessive }) = reading else {
@@ -428,6 +438,7 @@ impl Index {
         Some((slot, document))
     }
 
+    /// Removes a document that `take` has returned from the columns, and frees its slot.
     fn release(&mut self, old: Option<(u32, Document)>, budget: &mut Budget) {
         let Some((slot, document)) = old else { return };
         self.columns.link(slot, [&document.data, &[]], &mut [0; 2], budget);

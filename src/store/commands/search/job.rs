@@ -42,6 +42,7 @@ pub(super) struct Job {
     /// Whether the result must be equal on all replicas.
     pub is_exact: bool,
     progress: Option<Progress>,
+    /// Set if a coordinator has asked for this partition's part of a search across partitions.
     partial: Option<Partial>,
     records: Records,
     /// The hits whose records an aggregation has yet to read, and how many at its end are being fetched.
@@ -135,6 +136,7 @@ impl Job {
         self.records.readiness() == Readiness::Ready
     }
 
+    /// Returns the parsed request, unless its estimated work exceeds a limit.
     fn admit(&self, index: &Index, meter: &Meter) -> Parsed<&Request> {
         meter.add(self.parse_work as usize);
         let request = self.request.as_ref().map_err(Clone::clone)?;

@@ -119,6 +119,7 @@ const FREED_AT_ONCE_MAX: usize = 256;
 const GARBAGE_MAX: usize = 1024;
 /// The bytes that indexes without a memory limit may take before the unused ones are suspended.
 const UNCHARGED_BYTES_MIN: u64 = if cfg!(test) { 4 << 20 } else { 256 << 20 };
+/// That allowance grows by this many bytes for each byte of the records.
 const UNCHARGED_BYTES_PER_RECORD_BYTE: u64 = 32;
 
 /// The indexes of one group.
@@ -126,20 +127,21 @@ const UNCHARGED_BYTES_PER_RECORD_BYTE: u64 = 32;
 pub(crate) struct Search {
     /// Invariant: one index for each stored definition.
     pub(crate) indexes: SortedMap<Box<[u8]>, Index>,
+    /// Finds the indexes whose prefixes cover a key.
     coverage: Coverage,
     next_id: u64,
     /// Whether there are indexes with accounts. That follows from the stored definitions.
     pub is_charged: bool,
     /// Whether some index still has the higher charges from before `level::CAPACITY`.
     has_old_charges: bool,
-    /// The pass that some account may not have finished.
+    /// The pass for the accounts that is still running, or `None` once all charges are exact.
     account_pass: Option<Pass>,
     /// The part of `Table::index_bytes` that consists of upper bounds instead of exact charges.
     pub(crate) bounds: u64,
     /// Set when the bounds have nearly caused a refusal. The next write then replaces them with exact
     /// charges.
     needs_exact_charges: Cell<bool>,
-    /// The host expects that the next entry needs the exact charges.
+    /// Set by the host when it expects that the next entry needs exact charges instead of bounds.
     pub(crate) is_tight: bool,
     /// The memory limit of the running entry. It is copied here because a transaction hides the limit from
     /// its commands.
@@ -150,6 +152,7 @@ pub(crate) struct Search {
     admitted: SortedMap<Box<[u8]>, Vec<Option<Cost>>>,
     /// The nanoseconds spent on indexing since `limit_growth` last added up the sizes.
     unchecked: usize,
+    /// The account of an index that the next entry is going to create, computed in advance.
     pub(crate) planned: Option<Box<Planned>>,
     /// The changed key that is being indexed. `outdated` names the indexes that have yet to read it.
     changed: (Box<[u8]>, Change),
@@ -171,15 +174,18 @@ pub(crate) struct Search {
     /// Whether a read is waiting only for changed keys to be indexed. Entries then wait too, or their changes
     /// could keep the read waiting forever.
     is_draining: bool,
+    /// The prepared searches of the next log entry.
     entry: Preparation,
     /// The keys that `FT.DROPINDEX DD` has yet to delete.
     deleting: Option<btree_map::IntoKeys<Key, u32>>,
+    /// Large objects that wait for the host to free them.
     pub(crate) garbage: Vec<Box<dyn Send>>,
     /// The reads of cold values for each pass. `changed_reads` has those for the changed keys.
     scan_reads: [ReadAhead; 3],
     changed_reads: Reads,
     /// What the last step stopped to wait for. `None` if it did its full share of work.
     pub(crate) wait: Option<Readiness>,
+    /// Why building the indexes is postponed, if it is.
     hold: IndexHold,
     /// Loaded or retained index contents that no index has adopted yet.
     spare: SortedMap<IndexId, Index>,
@@ -187,7 +193,9 @@ pub(crate) struct Search {
     pub(crate) generation: u64,
     /// Roughly the memory that the indexes took when it was last added up.
     pub(crate) resident_bytes: u64,
+    /// The changes to an HNSW graph that other threads are applying.
     graph_work: Option<GraphWork>,
+    /// Rotates the indexes, so that each gets its turn at graph work.
     graph_turn: usize,
 }
 
@@ -201,9 +209,11 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
+    /// The budget of one background step, which may stop to wait for cold values.
     pub(crate) fn step() -> Budget {
         Budget { may_pause: true, ..Budget::blocking() }
     }
+    /// The budget of one step that blocks on cold values.
     fn blocking() -> Budget {
         Budget::limited(STEP_NANOSECONDS)
     }
@@ -230,7 +240,7 @@ impl Budget {
     }
 }
 
-/// Call it before the commands of an entry.
+/// Prepares the indexes for a log entry. Call it before the entry's commands.
 #[inline]
 pub(crate) fn begin_entry(state: &mut State, body: &[u8]) {
     (state.local.search.is_exact, state.local.search.entry_end) = (true, body.as_ptr_range().end.addr());
@@ -252,6 +262,8 @@ pub(crate) fn after_undo(state: &mut State, has_changed: bool) {
     }
 }
 
+/// Brings the accounts to a state on which all replicas agree, under the rules of the current feature level.
+/// Also indexes changed keys if too many are waiting.
 #[inline(never)]
 fn catch_up(state: &mut State) {
     if level::CAPACITY <= state.level && state.local.search.has_old_charges {
@@ -294,6 +306,7 @@ impl Search {
         (self.is_building, self.is_graph_behind, self.account_pass) = (true, true, Some(Pass::Charges));
     }
 
+    /// Frees a removed index, or keeps its contents for adoption.
     fn discard(&mut self, index: Index) {
         // Keep the contents of a saved index while the log is replayed, because a later entry may create the
         // index again.
@@ -316,6 +329,8 @@ impl Search {
         self.spare.insert(index.schema.id, index);
     }
 
+    /// Leaves a large object for the host to free, and drops a small one at once. `size` is in documents or
+    /// KiB.
     fn free(&mut self, size: usize, object: Box<dyn Send>) {
         if FREED_AT_ONCE_MAX < size && self.garbage.len() < GARBAGE_MAX {
             self.garbage.push(object);
@@ -505,6 +520,7 @@ impl Search {
         }
     }
 
+    /// Whether the indexes have read all changed keys.
     #[inline]
     pub(crate) fn is_current(&self, table: &mut Table) -> bool {
         self.outdated.is_empty() && table.changes_mut().keys.is_empty()

@@ -48,7 +48,9 @@ pub(super) struct Options<'a> {
     pub parameters: SortedMap<&'a [u8], &'a [u8]>,
     pub level: u64,
     pub timeout_ms: u64,
+    /// `VERBATIM`: words are not stemmed.
     pub is_verbatim: bool,
+    /// `NOSTOPWORDS`: the query's stop words are not dropped.
     pub keeps_stopwords: bool,
     pub is_dialect_2: bool,
     pub scorer: Option<&'a [u8]>,
@@ -120,13 +122,15 @@ struct Parser<'a> {
     /// Whether the index or the query follows the rules of level 3.
     is_old_index: bool,
     query: Query,
+    /// This and the next three count the query's parts so far, for the limits.
     clauses: usize,
     patterns: usize,
     tags: usize,
     field_names: usize,
     /// Whether the query has `~` or `$weight`.
     has_boost: bool,
-    /// The length of `rest` after the latest `@field:text`, and its fields.
+    /// The length of `rest` after the latest `@field:text`, and the fields that it names. In dialect 1, they
+    /// carry over to the following alternatives.
     last_fields: Option<(usize, Vec<usize>)>,
     term_bytes: usize,
     depth: usize,
@@ -152,6 +156,7 @@ impl From<Node> for Clause {
     }
 }
 
+/// Combines clauses with `operator`. Those with only stop words are left out, unless all are such.
 fn join(mut clauses: Vec<Clause>, operator: fn(Vec<Node>) -> Node) -> Clause {
     let is_stopword = clauses.iter().all(|clause| clause.is_stopword);
     clauses.retain(|clause| is_stopword || !clause.is_stopword);
@@ -385,6 +390,8 @@ impl<'a> Parser<'a> {
 
 /// Operators.
 impl Parser<'_> {
+    /// Parses alternatives that are separated by `|`, with the quirks of Redis's grammar that the comments
+    /// below describe.
     fn union(&mut self, scope: Scope<'_>) -> Parsed<Clause> {
         let (mut clauses, mut has_intersection) = (Vec::new(), false);
         let names_before = self.field_names;
@@ -402,8 +409,9 @@ impl Parser<'_> {
                 operands.extend(self.intersection(scope, false)?);
             }
             // In dialect 1 the fields of a clause also cover the alternatives that follow it.
-            let carries = !self.is_legacy && !self.options.is_dialect_2;
-            if let Some((_, fields)) = self.last_fields.take_if(|(end, _)| carries && *end == self.rest.len())
+            let fields_carry_over = !self.is_legacy && !self.options.is_dialect_2;
+            if let Some((_, fields)) =
+                self.last_fields.take_if(|(end, _)| fields_carry_over && *end == self.rest.len())
             {
                 narrowed = Some(fields);
             }
@@ -414,6 +422,8 @@ impl Parser<'_> {
         Ok(join(clauses, Node::Or))
     }
 
+    /// Parses adjacent clauses. With `ends_at_field`, it stops before the first field clause that follows
+    /// clauses without a field.
     fn intersection(&mut self, scope: Scope<'_>, ends_at_field: bool) -> Parsed<Vec<Clause>> {
         let (mut clauses, names_before) = (Vec::new(), self.field_names);
         loop {
@@ -643,11 +653,14 @@ impl Parser<'_> {
         !(self.is_legacy || scope.is_named)
     }
 
+    /// Builds the clause for one word: a search for its stem in each field, or for the exact word under
+    /// `VERBATIM`. `is_parameter` says that the word came from `PARAMS`.
     fn word(&mut self, scope: Scope<'_>, word: Vec<u8>, is_parameter: bool) -> Parsed<Clause> {
         let (schema, is_legacy) = (self.schema, self.is_legacy);
-        let is_listed = schema.is_stopword(&word);
-        let is_stopword = is_listed && !self.options.keeps_stopwords && (is_legacy || !is_parameter);
-        let node = if is_listed && self.hides_stopwords(scope) {
+        let is_in_stopword_list = schema.is_stopword(&word);
+        let is_stopword =
+            is_in_stopword_list && !self.options.keeps_stopwords && (is_legacy || !is_parameter);
+        let node = if is_in_stopword_list && self.hides_stopwords(scope) {
             Ok(NOTHING)
         } else if self.options.is_verbatim || (word.is_empty() && !self.is_old_index) {
             self.phrase(scope, vec![word])
@@ -665,7 +678,7 @@ impl Parser<'_> {
                 stems.dedup();
                 let node = |stem: Vec<u8>| Node::Stem {
                     field,
-                    skips_stopword: !is_legacy && !is_listed && schema.is_stopword(&stem),
+                    skips_stopword: !is_legacy && !is_in_stopword_list && schema.is_stopword(&stem),
                     stem,
                 };
                 one_or(stems.into_iter().map(node).collect(), Node::Or)
@@ -797,6 +810,7 @@ impl Parser<'_> {
         }
     }
 
+    /// Reads a tag without quotes.
     fn bare_tag(&mut self, may_be_empty: bool) -> Parsed<Vec<u8>> {
         let len = self.length_before(b"*|{}").filter(|len| 0 < *len || may_be_empty);
         let (text, rest) = self.rest.split_at(len.ok_or_else(|| self.expected("a tag and '}'"))?);
@@ -817,6 +831,7 @@ enum Tag {
     Pattern(Pattern),
 }
 
+/// The pattern for a word with `*` before it (`is_suffix`), after it (`is_prefix`), or both.
 fn affix(text: Vec<u8>, is_suffix: bool, is_prefix: bool) -> Parsed<Pattern> {
     match (is_suffix, is_prefix) {
         (true, true) => {
@@ -867,6 +882,7 @@ impl Parser<'_> {
         Ok(self.if_indexed(field, Node::Numeric { field, range: (min, max) }))
     }
 
+    /// Parses the rest of a `VECTOR_RANGE` clause on the field `name`.
     fn near(&mut self, name: &[u8]) -> Parsed<Node> {
         let radius = self.number()?;
         let probe = self.probe(name, radius)?;
@@ -912,6 +928,7 @@ impl Parser<'_> {
         Ok(probe)
     }
 
+    /// Sets the name under which replies show a probe's distance.
     fn name_probe(&mut self, probe: usize, name: Vec<u8>) -> Parsed<()> {
         if self.schema.position(&name).is_some() || self.query.probe_named(&name).is_some() {
             return Err(error(format_args!(
@@ -938,10 +955,10 @@ impl Parser<'_> {
         }
         options.extend(self.attribute_list()?);
         let mut distance_name = [&b"__"[..], &field, b"_score"].concat();
-        let (mut given, mut is_exhaustive) = (SortedSet::new(), false);
+        let (mut seen_options, mut is_exhaustive) = (SortedSet::new(), false);
         for (name, value) in options {
             let is_first =
-                given.insert(if name == b"YIELD_DISTANCE_AS" { b"AS".to_vec() } else { name.clone() });
+                seen_options.insert(if name == b"YIELD_DISTANCE_AS" { b"AS".to_vec() } else { name.clone() });
             self.require(is_first, &format!("the KNN option {} is given twice", quoted(&name)))?;
             match &name[..] {
                 b"AS" | b"YIELD_DISTANCE_AS" => distance_name = value,

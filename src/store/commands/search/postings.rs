@@ -11,6 +11,7 @@ pub(super) type Slots = RoaringBitmap;
 /// Up to this many slots are kept in a plain list. Most terms are rare, and a bitmap takes about 60 bytes for
 /// each 65,536 slots.
 const FEW_MAX: usize = 256;
+/// A bitmap with at least this many slots counts as dense.
 const DENSE_MIN: u64 = 4096;
 
 #[derive(Clone)]

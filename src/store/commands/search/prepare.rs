@@ -1,6 +1,9 @@
 //! Runs the searches of a batch in bounded steps before the batch is executed, so that executing it takes
 //! little time. The *host*, the agent that drives the store, calls these steps between other work.
 //!
+//! Each command that needs an index becomes a *task*, and a search's task holds its *job*, the search in
+//! progress. An index's *account* adds up the bytes that it is charged against the memory limit.
+//!
 //! The prepared results are only a cache. A command whose job is missing or outdated does the work itself,
 //! and gives the same reply.
 
@@ -64,6 +67,7 @@ pub struct Prepared {
     pub spent_bytes: usize,
 }
 
+/// The progress of preparing one batch.
 #[derive(Default)]
 pub(super) struct Preparation {
     /// The commands of the batch that need an index. Those before `next` are done.
@@ -73,6 +77,7 @@ pub(super) struct Preparation {
     hit_count: usize,
     /// The total work of the tasks' jobs. Beyond its limit, the searches of an entry are refused.
     work: u64,
+    /// Whether the batch needs further steps.
     is_running: bool,
     /// Whether an `FT.INFO` has stopped waiting for its index, and will report the progress instead.
     shows_progress: bool,
@@ -114,6 +119,7 @@ impl Planned {
         account
     }
 
+    /// Updates the account for a changed key.
     pub(super) fn charge(&mut self, key: &[u8], stored: &Stored<'_>) {
         for index in self.indexes.values_mut().filter(|_| self.coverage.of(key).next().is_some()) {
             let account = index.account.as_mut().expect("it has one");
@@ -165,13 +171,13 @@ impl Task {
         }
         let (free, is_tight) = (free_bytes(state), state.local.search.is_tight);
         let Some(planned) = state.local.search.planned.as_deref_mut() else { return true };
-        let mut left = planned.scan(&mut state.table, Pass::Charges, budget);
+        let mut unfinished = planned.scan(&mut state.table, Pass::Charges, budget);
         let is_tight = is_tight || free / 2 < planned.account().bytes;
-        if left.is_none() && is_tight {
-            left = planned.scan(&mut state.table, Pass::ExactCharges, budget);
+        if unfinished.is_none() && is_tight {
+            unfinished = planned.scan(&mut state.table, Pass::ExactCharges, budget);
         }
-        state.local.search.wait = left.clone().filter(|readiness| *readiness != Readiness::Ready);
-        left.is_none()
+        state.local.search.wait = unfinished.clone().filter(|readiness| *readiness != Readiness::Ready);
+        unfinished.is_none()
             && (!is_tight || state.local.search.scan_accounts(&mut state.table, Pass::ExactCharges, budget))
     }
 
@@ -238,6 +244,8 @@ impl Preparation {
         }
     }
 
+    /// Adds a task for each command of `batch` that needs an index. It looks inside `EXEC` and `STAGED`, up
+    /// to `wrappers` levels deep. Searches are skipped if this replica produces no replies.
     fn add_all(&mut self, state: &State, batch: &[u8], has_replies: bool, wrappers: usize) {
         const OPS: [Op; 8] = [
             Op::FtAlter,
@@ -299,6 +307,7 @@ impl Preparation {
         }
     }
 
+    /// Indexes the changed keys, and then advances the tasks in order until the budget is spent.
     fn step(&mut self, state: &mut State, kind: BatchKind, budget: &mut Budget) {
         let is_current = state.local.search.refresh(&mut state.table, state.now, budget);
         if kind == BatchKind::Read {
@@ -325,7 +334,7 @@ impl Preparation {
     }
 }
 
-/// The question that a coordinator has encoded in a search command, if any.
+/// What a coordinator asks of this partition in a search across partitions, if the command came from one.
 fn question(mut args: Args<'_>, level: u64) -> Option<Question> {
     args.next();
     Question::of(args, level)
@@ -377,6 +386,8 @@ impl Search {
     }
 }
 
+/// Does one step of preparing `batch`, and returns whether it is ready to be executed. An entry first waits
+/// for the accounts, and for a backlog of changed keys to be indexed.
 pub(crate) fn prepare(state: &mut State, batch: &[u8], kind: BatchKind, budget: &mut Budget) -> bool {
     let is_read = kind == BatchKind::Read;
     let pass = if state.local.search.is_tight { Pass::ExactCharges } else { Pass::Charges };

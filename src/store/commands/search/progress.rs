@@ -39,7 +39,9 @@ pub(super) struct Progress {
     is_counted: bool,
     /// Invariant: has every tested match that comes before `cutoff`.
     pub hits: BTreeSet<Hit>,
+    /// The best hit that was dropped for lack of space, if any was.
     cutoff: Option<Hit>,
+    /// The number of documents tested so far.
     pub tested: usize,
 }
 
@@ -119,6 +121,9 @@ impl Progress {
 
     /// Continues the search, and returns true once it has the wanted hits. It makes some progress even if the
     /// budget is already spent, unless it waits for the disk.
+    ///
+    /// Each round tests the queued slots, then the deferred ones if that is due, and then asks the source for
+    /// more. If too few hits are left, the search starts again as an exact one.
     pub fn advance(&mut self, evaluator: Evaluator<'_>, request: &Request, budget: &mut Budget) -> bool {
         let (records, wanted) = (evaluator.records, request.wanted());
         records.defers.set(budget.may_pause);
@@ -186,6 +191,8 @@ impl Progress {
         true
     }
 
+    /// Tests the documents that have changed since the last step again. Restarts the search if the journal no
+    /// longer has all changes.
     fn catch_up(&mut self, evaluator: Evaluator<'_>, request: &Request, budget: &mut Budget) {
         evaluator.records.follow(evaluator.index);
         if self.version == evaluator.index.version {
@@ -246,6 +253,7 @@ impl Progress {
         Some((!is_unwanted).then(|| Rank::of(evaluator, order, slot, 0.0, budget)))
     }
 
+    /// Tests one slot, and keeps it if it is among the best hits. Defers it if that needs a cold record.
     #[inline]
     fn test(&mut self, evaluator: Evaluator<'_>, request: &Request, slot: u32, budget: &mut Budget) {
         let rank = self.rank(evaluator, request, slot, budget);

@@ -15,6 +15,7 @@ pub(super) struct Query {
     /// Whether the query asks for a ranking: it has words, or tags beside `~` or `$weight`. Otherwise it is a
     /// plain filter.
     pub is_scored: bool,
+    /// Whether matching tags add to the score.
     pub scores_tags: bool,
     pub scorer: super::score::Scorer,
     /// If set, only documents with a greater key match.
@@ -53,10 +54,12 @@ impl Probe {
     }
 }
 
+/// The KNN clause: the `k` nearest neighbours of `probes[probe]`.
 #[derive(Clone, Copy)]
 pub(super) struct Knn {
     pub probe: usize,
     pub k: usize,
+    /// The number of candidates that an HNSW search follows. `usize::MAX` asks for an exhaustive search.
     pub ef_runtime: usize,
 }
 
@@ -77,6 +80,8 @@ pub(super) enum Terms {
     Pattern(Pattern),
 }
 
+/// A clause of the query. With `skips_stopwords`, a document's stop words are invisible to the clause. `Near`
+/// matches the vectors within the radius of `probes[probe]`.
 pub(super) enum Node {
     All,
     /// Matches like `node`, which has a clause for each of the fields, and scores them together.

@@ -13,6 +13,7 @@ use std::cmp::Reverse;
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Hit {
     pub rank: Rank,
+    /// The document's key, as a rank, so that it can sort in either direction.
     pub key: Rank,
     pub slot: u32,
 }

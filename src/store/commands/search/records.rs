@@ -15,6 +15,7 @@ use quorate_core::base::SortedMap;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
+/// The most exact distances that a search remembers.
 const DISTANCES_MAX: usize = 1024;
 /// At most this many of the records that a search reads enter the cache.
 const CACHED_MAX: usize = 1024;
@@ -32,6 +33,7 @@ pub(super) struct Records {
     /// being computed must then be discarded.
     pub defers: Cell<bool>,
     pub has_missed: Cell<bool>,
+    /// The reads from disk that the search has started, and the values that they have fetched.
     pub reads: RefCell<Reads>,
     /// The number of records that were read.
     pub count: Cell<usize>,
@@ -39,6 +41,7 @@ pub(super) struct Records {
     version: Cell<u64>,
     /// The exact distances computed so far, by slot and probe.
     distances: RefCell<SortedMap<(u32, usize), f64>>,
+    /// The values that an aggregation has read in advance, by slot.
     pub rows: RefCell<BTreeMap<u32, Row>>,
     row_bytes: Cell<usize>,
 }

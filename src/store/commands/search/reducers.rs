@@ -39,6 +39,7 @@ pub(super) enum Reducer {
     },
 }
 
+/// One parsed `REDUCE` clause.
 #[derive(Clone)]
 pub(super) struct Reduction<'a> {
     pub reducer: Reducer,
@@ -88,6 +89,8 @@ impl<'a> Reduction<'a> {
 }
 
 impl Reducer {
+    /// Reduces one group of rows. `positions` are those of the reducer's arguments in a row. `is_legacy`
+    /// selects the rules of feature level 3.
     pub fn reduce(self, group: &[Row], positions: &[usize], is_legacy: bool) -> Parsed<Cell> {
         let [from, by @ ..] = positions else { return Ok(Cell::of(group.len() as f64)) };
         if let Reducer::First { is_descending } = self {

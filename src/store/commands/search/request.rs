@@ -39,7 +39,8 @@ pub(super) struct Request {
     pub query: Query,
     pub order: Order,
     pub output: Output,
-    /// If set, an aggregation takes only this many of its first matches.
+    /// If set, an aggregation takes only this many of its first matches. A coordinator asks for that, for a
+    /// cursor or for `FT.HYBRID`.
     pub window: Option<usize>,
 }
 
@@ -140,6 +141,8 @@ impl Request {
         Request::parse_by(Op::FtAggregate, args, schema, [level::METERING, level::GROUPS], meter)
     }
 
+    /// Parses the query by the rules of feature level `level`, and an aggregation's steps by those of
+    /// `steps_level`.
     fn parse_by(
         op: Op,
         args: Args<'_>,
@@ -154,10 +157,10 @@ impl Request {
         if op == Op::FtSearch {
             return parse_search(text, args, options, schema, meter);
         }
-        let (mut steps, mut asked) = (Vec::new(), None);
+        let (mut steps, mut requested_window) = (Vec::new(), None);
         while let Some((keyword, sent)) = args.keyword() {
             if sent == MARKER && level::METERING <= steps_level {
-                asked = Some((
+                requested_window = Some((
                     args.value("a window")?,
                     args.count("WINDOW", 0, ROWS_MAX)?,
                     args.list("a window", 3)?,
@@ -168,14 +171,14 @@ impl Request {
         }
         let mut query = parser::parse(text, schema, &options, meter)?;
         let shows_scores = steps.iter().any(|step| matches!(step, Step::AddScores))
-            || matches!(asked, Some((window::TEXT, ..)));
+            || matches!(requested_window, Some((window::TEXT, ..)));
         query.scorer = scorer(&options, &query, shows_scores)?;
         query.level = steps_level;
         let is_by_row = query.knn.is_none()
             && !steps
                 .iter()
                 .any(|it| matches!(it, Step::Group { .. } | Step::Sort { .. } | Step::Limit { .. }));
-        let (order, window) = match asked {
+        let (order, window) = match requested_window {
             Some((window::PAGE, count, position)) if is_by_row => {
                 query.after = position.first().and_then(|it| it.get(1..)).map(Vec::from);
                 (Order::Key, Some(count))
@@ -249,7 +252,8 @@ fn default_order(query: &Query) -> Order {
     query.knn.map_or(order, |knn| Order::Distance { probe: knn.probe, is_descending: false })
 }
 
-/// The order of `FT.SEARCH` for a plain filter.
+/// The order of `FT.SEARCH` for a query without words. It is the cheapest order that ranks the matches as
+/// their scores would.
 fn filter_order(query: &Query, schema: &Schema, shows_scores: bool) -> Order {
     let has_text = schema.fields.iter().any(|field| field.is_searched_text());
     match query.root.uniform_clauses() {
@@ -325,10 +329,10 @@ fn parse_search<'a>(
             b"SORTBY" => sort = Some((args.value("SORTBY")?, !args.take("ASC") && args.take("DESC"))),
             b"LIMIT" => {
                 // Redis has this limit too, so exceeding it is an ordinary error.
-                let shared = |refusal: CommandError| CommandError::text(refusal.to_string());
-                page.offset = args.count("the offset of LIMIT", 0, RESULTS_MAX).map_err(shared)?;
+                let as_plain_error = |refusal: CommandError| CommandError::text(refusal.to_string());
+                page.offset = args.count("the offset of LIMIT", 0, RESULTS_MAX).map_err(as_plain_error)?;
                 page.count =
-                    args.count("the count of LIMIT", 0, RESULTS_MAX - page.offset).map_err(shared)?;
+                    args.count("the count of LIMIT", 0, RESULTS_MAX - page.offset).map_err(as_plain_error)?;
             }
             _ if parse_option(&keyword, &mut args, &mut options, schema)? => {}
             _ => {

@@ -165,6 +165,8 @@ impl<'a> Found<'a> {
         }))
     }
 
+    /// Reads a value from the document's record: the hash field `identifier`, or the first JSON value at
+    /// `path`.
     fn fetch(&self, identifier: &[u8], path: Option<&Path>) -> Parsed<Loaded<'a>> {
         let (meter, missing) = (self.context.meter, Loaded::Cell(Cell::Missing));
         meter.charge(identifier.len())?;

@@ -31,7 +31,8 @@ use std::sync::Arc;
 const MAGIC: &[u8; 8] = b"QUOINDX1";
 const FRAME_BYTES: usize = 256 << 10;
 
-/// The bits of a vector row's state. A row without any of them is free.
+/// The bits of a vector row's state: the row holds a document's vector, is linked in the HNSW graph, or still
+/// waits to enter the graph. A row without any of them is free.
 const IS_OWNED: u8 = 1;
 const IS_IN_GRAPH: u8 = 2;
 const IS_PENDING: u8 = 4;

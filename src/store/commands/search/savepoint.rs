@@ -1,4 +1,4 @@
-//! [`Savepoint`]: undoes changes. It lies here because indexes return with the records, and a write that they refuse is undone.
+//! [`Savepoint`]: rolls the state back, for a transaction, a script or a write that is refused after it has run. It is in this module because the search indexes must be rolled back with the records, and because they can refuse such a write.
 
 use crate::commands::state::State;
 use crate::commands::types::crdt;
@@ -8,7 +8,9 @@ use crate::table::undo;
 #[must_use]
 pub(crate) struct Savepoint {
     pub table: undo::Savepoint,
+    /// The number of events at the savepoint, and whether one had been lost by then.
     events: (usize, bool),
+    /// `Search::generation` at the savepoint, which shows whether an index was added or removed since.
     index_generation: u64,
     crdt: Option<Box<crdt::Savepoint>>,
 }

@@ -15,6 +15,7 @@ use crate::table::record::Record;
 use crate::values::Readiness;
 use quorate_core::base::{SortedMap, Stamp};
 
+/// What a scan computes. `Documents` fills the contents of the indexes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pass {
     /// Gives each document its charge, or an upper bound of it.
@@ -55,6 +56,7 @@ impl Pass {
         }
     }
 
+    /// Whether this pass needs the record's value for the index, so that a value on disk must be fetched.
     fn reads_value(self, index: &Index, table: &Table, record: &Record) -> bool {
         let has_bound =
             || index.account.as_ref().and_then(|account| account.bound_for(record.key())).is_some();
@@ -121,6 +123,8 @@ impl Scan<'_> {
         self.reads[pass as usize].ready_until(buckets, &table.storage, records)
     }
 
+    /// Passes the records of one bucket to the indexes that take part in this run, which are those whose pass
+    /// resumed at the bucket `start`.
     fn visit(&mut self, pass: Pass, start: usize, bucket: usize, budget: &mut Budget) {
         if pass == Pass::Documents {
             self.table.hash_values(bucket, |record| self.coverage.of(record.key()).next().is_some());

@@ -93,6 +93,7 @@ pub(crate) struct Attribute {
 pub(crate) struct Field {
     pub attribute: Attribute,
     pub kind: FieldKind,
+    /// The words of `FLAGS` that apply to the field.
     pub flags: Vec<&'static str>,
     /// Whether the index follows the rules of level 3.
     pub is_legacy: bool,
@@ -121,12 +122,13 @@ pub(crate) struct VectorOptions {
     /// Whether distances are computed in double precision. That is so for `FLOAT64` in an index that was
     /// created from `level::METERING` on.
     pub is_double: bool,
-    /// Whether the vectors are truncated to 30 bits after the point, as long `COSINE` vectors are. That can
-    /// change the last bit of a distance, on which replicas must agree, so it applies to every index that was
-    /// created from `level::METERING` on.
+    /// Whether the vectors are truncated to multiples of 2^-30. That is so for a `COSINE` field with many
+    /// dimensions, in an index that was created from `level::METERING` on. Truncation can change the last bit
+    /// of a distance, so all replicas must do the same.
     pub is_fixed_point: bool,
     pub dimensions: usize,
     pub metric: (&'static str, Metric),
+    /// The HNSW parameters `M`, `EF_CONSTRUCTION` and `EF_RUNTIME`.
     pub m: usize,
     pub ef_construction: usize,
     pub ef_runtime: usize,

@@ -52,6 +52,7 @@ impl Scorer {
         ("DOCSCORE", Scorer::Document),
     ];
 
+    /// Combines the scores of two alternatives that both match.
     pub fn of_alternatives(self, a: f64, b: f64) -> f64 {
         if self == Scorer::Maximum { a.max(b) } else { a + b }
     }
@@ -104,6 +105,7 @@ impl Frequencies {
     }
 }
 
+/// Sorts the terms, and adds up the counts of equal ones.
 fn merged(mut terms: Vec<((Form, u32), u64)>) -> Vec<((Form, u32), u64)> {
     terms.sort_unstable();
     terms.dedup_by(|next, kept| {

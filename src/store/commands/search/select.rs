@@ -27,9 +27,11 @@ pub(super) struct Selection<'a> {
 
 pub(super) struct Selector<'a> {
     index: &'a Index,
+    /// The estimated nanoseconds spent so far.
     pub work: usize,
 }
 
+/// The range of keys in the ordered set that corresponds to a range of numbers.
 fn keys((low, high): (Bound<f64>, Bound<f64>)) -> RangeInclusive<i64> {
     let key = |bound, step: i64, end| match bound {
         Bound::Included(number) => ordered(number),
@@ -161,6 +163,8 @@ impl<'a> Selector<'a> {
         Some(Cow::Owned(roaring::MultiOps::union(many.into_iter().chain([&few]))))
     }
 
+    /// The documents with a term that matches a pattern, and whether all of them certainly match. The set is
+    /// `None` if testing `tests` documents one by one is faster.
     fn expand(&mut self, field: usize, pattern: &'a Pattern, tests: usize) -> (Option<Cow<'a, Slots>>, bool) {
         let (index, work) = (self.index, 50 + pattern.cost(8));
         let (dictionary, column) = (index.dictionary(field), &index.columns.all[field]);
@@ -201,6 +205,7 @@ impl<'a> Selector<'a> {
         Some(Cow::Owned(self.collect(count, entries().flatten().map(|(_, slot)| *slot))))
     }
 
+    /// Builds a set from about `count` slots in any order.
     fn collect(&self, count: usize, slots: impl Iterator<Item = u32>) -> Slots {
         if count < self.index.slot_end as usize / 512 {
             return slots.collect();

@@ -21,7 +21,8 @@ use std::sync::Arc;
 
 /// Below this many vectors an exact search is as fast as a graph.
 const GRAPH_VECTORS_MIN: u64 = 1024;
-/// A search follows at least this many candidates. Clients send Redis's default of 10, whose recall is poor.
+/// A search follows at least this many candidates (its breadth). Clients send Redis's default of 10, whose
+/// recall is poor.
 pub(super) const BREADTH_MIN: usize = 128;
 /// A search of a graph cannot pause, so its size is limited. A query or a field that asks for more than these
 /// limits is searched exactly.
@@ -36,8 +37,8 @@ const LINKED_PER_DELETED: u64 = 10;
 /// About how many nanoseconds one insertion or repair takes.
 const INSERTION_WORK: usize = 150_000;
 const REPAIR_WORK: usize = 10_000;
-/// A loaded graph is built again if more than this many copies are linked in it. Release 0.3.0 put copies
-/// into the graph.
+/// A loaded graph is built again if more than this many copies are linked in it. Only a file saved by release
+/// 0.3.0 has such links.
 const LINKED_COPIES_MAX: usize = 32;
 const ABSENT: u32 = u32::MAX;
 
@@ -68,7 +69,9 @@ pub(crate) struct Vectors {
     pub(super) layout: Layout,
     /// The row of each slot, or `ABSENT`.
     row_of: Vec<u32>,
+    /// The number of vectors.
     count: u64,
+    /// The rows below `layout.end` that can be reused.
     free: RoaringBitmap,
     /// The slots whose vectors cannot be quantised. They never enter the graph.
     outliers: Slots,
@@ -77,10 +80,11 @@ pub(crate) struct Vectors {
     /// The slots of the copies, by the first row with their code. `copied` is the union of them all.
     copies: BTreeMap<u32, Slots>,
     copied: Slots,
+    /// The insertions or repairs that other threads are applying to the graph.
     batch: Option<Arc<Batch>>,
     /// The deleted rows that the sweep in progress will free, and the rows that it has yet to repair.
     sweep: Option<(RoaringBitmap, Range<u32>)>,
-    /// The deleted rows that must not be saved again.
+    /// The deleted rows that must not be saved again. The field is not saved until a sweep has freed them.
     erased: RoaringBitmap,
     /// Whether the graph has panicked. The field is searched exactly from then on.
     pub has_failed: Cell<bool>,
@@ -99,6 +103,7 @@ impl Vectors {
         )
     }
 
+    /// Derives the lookup tables from a layout, which may have been loaded from a file.
     pub(super) fn of(options: VectorOptions, layout: Layout) -> Vectors {
         let (row_of, count, free, outliers, batch, sweep, erased, has_failed) = Default::default();
         let (distinct, copies, copied) = Default::default();
@@ -184,6 +189,7 @@ impl Vectors {
         }
     }
 
+    /// Replaces or removes the vector of a slot. Does nothing if its code is unchanged.
     pub fn set(&mut self, slot: u32, vector: Option<&Vector>, budget: &mut Budget) {
         let code = vector.map(|vector| self.quantizer().encode(vector.to_doubles()));
         budget.spend(10 * code.as_ref().map_or(0, Vec::len));
@@ -240,10 +246,10 @@ impl Vectors {
         if first == row {
             self.distinct.remove(&(hash, row));
             // Documents are often replaced from the oldest on, so the newest is likely to stay longest.
-            successor = copies.max().and_then(|heir| {
-                let row = self.row(heir)?;
-                _ = (copies.remove(heir), self.copied.remove(heir));
-                self.enqueue(heir, row);
+            successor = copies.max().and_then(|promoted| {
+                let row = self.row(promoted)?;
+                _ = (copies.remove(promoted), self.copied.remove(promoted));
+                self.enqueue(promoted, row);
                 Some(row)
             });
         }
@@ -260,6 +266,8 @@ impl Vectors {
         self.count - self.outliers.len() - self.copied.len()
     }
 
+    /// Removes a slot's vector. Its row is freed at once unless the graph may link to it, in which case a
+    /// sweep frees it later.
     fn remove(&mut self, slot: u32) {
         let Some(row) = self.row(slot) else { return };
         if self.options.has_graph() {
@@ -408,6 +416,7 @@ impl Vectors {
             || !self.copies.is_empty() && self.copies_of(slot).is_some_and(|it| it.iter().any(accepts))
     }
 
+    /// Searches the HNSW graph. A panic marks the graph as failed, and gives an unreliable, empty result.
     pub fn walk(&self, target: &Target, reach: Reach, filter: Option<&mut dyn FnMut(u32) -> bool>) -> Found {
         let Some(graph) = self.layout.graph.as_ref().filter(|_| target.is_bounded()) else {
             return Found::default();

@@ -13,14 +13,16 @@ pub(crate) struct Access {
     pub scope: Option<Box<Scope>>,
     /// The last scope, kept so that a user's next command need not parse it again.
     pub last: Option<Box<Scope>>,
+    /// Receives notifications of changes to the users, and of refused commands.
     pub listener: Option<Arc<dyn Listener>>,
-    /// Whether zero trust applies to the running entry. `author` then says what the entry's submitter may
-    /// change.
+    /// Whether zero trust applies to the running entry.
     pub is_guarded: bool,
+    /// What zero trust allows the entry's submitter to change. `None` if any write is allowed.
     pub author: Option<Author>,
 }
 
-/// The kind of submitter of the running entry. `Access::author` is `None` where any write is allowed.
+/// The kind of submitter of the running entry under zero trust. A node may only read, and a native client may
+/// write within the rules of its `User`.
 pub(crate) enum Author {
     Node,
     /// A native client in a group that does not know its rules.
@@ -28,7 +30,9 @@ pub(crate) enum Author {
     Client(Box<User>),
 }
 
+/// A user's access rules, which a `SCOPE` command applies to the next command of its batch.
 pub(crate) struct Scope {
+    /// The argument of the `SCOPE`, by which a repeated scope is recognized.
     pub encoded: Vec<u8>,
     pub user: User,
     pub memory: Option<MemoryQuota>,

@@ -17,8 +17,10 @@ pub(crate) struct Atomic {
     /// Whether this is a trial run, in which the group checks that its share of a transaction across
     /// partitions stays within the limits.
     pub is_rehearsal: bool,
-    /// During a tentative step: its writes, each a frame `Verb::Run [seed u64] [command]`.
+    /// The recorded writes of a tentative step, each a frame `Verb::Run [seed u64] [command]`. Such a step of
+    /// a transaction across partitions runs and is undone, and the commit repeats its writes.
     pub writes: Option<Vec<u8>>,
+    /// A buffer for the reply of the transaction or script, kept for reuse.
     pub replies: Replies,
 }
 

@@ -17,7 +17,8 @@ pub(crate) struct Policy {
     pub bytes: u64,
     /// Whether the running entry records the use of keys.
     pub follows_use: bool,
-    /// Whether the running entry follows the rules of feature level 5.
+    /// Whether a write is refused if it would not fit even after all possible evictions. That is so from
+    /// feature level 5 on.
     pub checks_fit: bool,
     /// Whether a script may exceed the limit by a margin (see `overdrawn`).
     pub has_overdraft: bool,
@@ -27,6 +28,7 @@ pub(crate) struct Policy {
     pub staged_bytes: u64,
 }
 
+/// Whether the policy evicts only keys that have an expiry time.
 pub(crate) fn is_volatile(policy: Eviction) -> bool {
     matches!(policy, VolatileLru | VolatileLfu | VolatileRandom | VolatileTtl)
 }
@@ -37,7 +39,8 @@ pub(crate) fn emptied(state: &State) -> Limit {
     let Policy { bytes, hidden_bytes, has_overdraft, policy, .. } = state.entry.eviction;
     let mut used = hidden_bytes;
     if is_volatile(policy) {
-        // Keys that share chunks count them twice.
+        // `lasting` is the size of the keys without an expiry time. It counts shared chunks twice, so cap it
+        // at the group's total.
         let lasting = state.table.usage().lasting().min(counted(state).saturating_sub(hidden_bytes));
         used += lasting.saturating_sub(if has_overdraft { overdrawn(bytes) - bytes } else { 0 });
     }
@@ -75,10 +78,10 @@ pub(crate) fn never_fits<'a>(
         }
         let Some(key) = extended_key(&command).filter(|key| !seen.contains(key)) else { continue };
         // `emptied` has already counted the keys that cannot be evicted.
-        let may_go =
+        let is_evictable =
             |record: &&Record| !is_volatile(state.entry.eviction.policy) || record.deadline() != Stamp::ZERO;
         let record = state.table.peek(state.table.place(key), key).filter(|it| !it.is_expired(state.now));
-        needed += record.filter(may_go).map_or(0, usage::size);
+        needed += record.filter(is_evictable).map_or(0, usage::size);
         // Skip the insertion for the last command, so that a single command allocates nothing.
         if commands.peek().is_some() {
             seen.insert(key);

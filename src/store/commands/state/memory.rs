@@ -19,8 +19,10 @@ pub(crate) const CHUNK_OVERHEAD: u64 = 256;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Limit {
+    /// The limit itself.
     pub bytes: u64,
     pub used: u64,
+    /// The memory that models have reserved for their future rounds.
     pub reserved: Reservation,
 }
 
@@ -59,7 +61,8 @@ pub(crate) fn admit_within_margin(state: &State, growth: u64) -> Outcome {
     }
 }
 
-/// A limit plus its overdraft. Changing it needs a new feature level.
+/// A limit plus its overdraft, the amount by which a script that has already written may exceed it. Changing
+/// it needs a new feature level.
 pub(crate) fn overdrawn(limit: u64) -> u64 {
     limit.saturating_add((limit / 8).min(64 * MIB as u64))
 }
@@ -69,7 +72,7 @@ pub(crate) fn staged_weight(state: &State) -> u64 {
     state.table.blobs().staged_bytes() + CHUNK_OVERHEAD * state.table.blobs().staged_chunks()
 }
 
-/// The chunks of the staged command that is running, if any.
+/// The chunks of the running command, if it was uploaded in chunks.
 pub(crate) fn running_chunks(state: &State) -> Reference<'_> {
     let stored = state.entry.upload.as_ref().and_then(|key| state.look_string(key).ok().flatten());
     stored.and_then(Reference::parse).unwrap_or_default()

@@ -1,7 +1,11 @@
 //! What commands work on: the records, the context of the running entry, and the replica's local caches.
 //!
-//! - `access`, `quota`: the running command's user. `share`: the keys that the group owns.
-//! - `memory`, `eviction`: whether a write fits. `atomic`, `scripts`, `replay`: the running transaction or script.
+//! - `access` and `quota` describe the running command's user, and `share` the keys that the group owns.
+//! - `memory` and `eviction` decide whether a write fits. `atomic`, `scripts` and `replay` hold the state of
+//!   the running transaction or script.
+//!
+//! A *hidden* record is one that clients do not see. *Logical* bytes are the accounted size of records, which
+//! is equal on all replicas. A *stub* is a record whose value is only on disk.
 
 pub(crate) mod access;
 pub(crate) mod atomic;
@@ -31,7 +35,8 @@ use quorate_resp::events::{Class, Events};
 use quorate_resp::statistics::Count;
 use std::cell::Cell;
 
-/// Runs one command and appends its reply. Scripts and commands that wrap others get it as an argument, because they lie below `execute`.
+/// Runs one command and appends its reply. Scripts and commands that wrap others get it as an argument,
+/// because their modules may not import `execute`.
 pub(crate) type Executor = fn(&mut State, &Command<'_>, Option<&mut Replies>);
 
 /// The records at one point of the log, and the data derived from them. Snapshots and digests cover all of it
@@ -39,6 +44,7 @@ pub(crate) type Executor = fn(&mut State, &Command<'_>, Option<&mut Replies>);
 pub(crate) struct State {
     pub group: GroupId,
     pub table: Table,
+    /// The catalog, and the key prefixes that the group refuses because other classes own them.
     pub routing: Routing,
     /// The keys that the group owns, if not all. It follows from the group's class.
     pub share: Option<share::Share>,
@@ -82,6 +88,7 @@ pub(crate) struct EntryContext {
     pub upload: Option<Vec<u8>>,
     /// The rules of the running command's user.
     pub access: access::Access,
+    /// How commands behave within a transaction across partitions.
     pub mode: Mode,
     pub atomic: atomic::Atomic,
     /// The locks of other transactions, while commands with undeclared keys run beside them.
@@ -98,7 +105,7 @@ pub(crate) struct LocalCaches {
     pub original_scripts: Option<scripts::Original>,
     /// The contents of the indexes.
     pub search: super::search::Search,
-    /// The aggregation in progress.
+    /// The aggregation of a model's training round that is in progress.
     pub models: super::types::model::Progress,
     /// Set while this replica copies the group for a resize.
     pub source: Option<Box<super::resize::source::Source>>,

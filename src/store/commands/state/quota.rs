@@ -22,6 +22,7 @@ pub(crate) const UNLIMITED: u64 = u64::MAX;
 pub(crate) struct MemoryQuota {
     /// This group's share of the quota.
     bytes: u64,
+    /// The key prefixes whose records count against the quota.
     pub prefixes: Vec<Vec<u8>>,
     /// Whether the quota has refused an allocation of the running command.
     is_exceeded: Cell<bool>,
@@ -71,7 +72,8 @@ impl MemoryQuota {
             user.quota.memory,
             self.bytes
         );
-        // Only the text that is replaced ends with a full stop.
+        // The out-of-memory error ends with a full stop, and `named` does not. So add one where further text
+        // follows.
         let full = CommandError::OutOfMemory.to_string();
         let rename =
             |text: &str| text.replace(&format!("{full} "), &format!("{named}. ")).replace(&full, &named);

@@ -14,9 +14,11 @@ use quorate_resp::waiting::hash;
 pub(crate) struct Replay {
     /// What `TIME` returns in every partition.
     pub now: Stamp,
+    /// The seed of `math.random`, which is the same in every partition.
     pub seed: u64,
     /// `None` in the first partition, which finds the script as usual.
     pub text: Option<Vec<u8>>,
+    /// The script's `KEYS`. It may use no other keys.
     pub declared: SortedSet<Vec<u8>>,
     /// The replies to earlier calls, and how many bytes of them the script has been given.
     replies: (Vec<u8>, usize),
@@ -47,12 +49,13 @@ impl Replay {
         out.bulk(text);
     }
 
+    /// The recorded reply to the script's next call, or `None` if that call has not run before.
     pub fn next_reply(&mut self) -> Option<&[u8]> {
-        let (replies, given) = &mut self.replies;
-        read::reply(&mut &replies[*given..]).inspect(|reply| *given += reply.len())
+        let (replies, consumed) = &mut self.replies;
+        read::reply(&mut &replies[*consumed..]).inspect(|reply| *consumed += reply.len())
     }
 
-    /// `None` stands for a reply that is too long to carry.
+    /// Adds a call's reply to the history. `None` stands for a reply that is too long to carry.
     pub fn add_reply(&mut self, reply: Option<Vec<u8>>) {
         match (&mut self.added, reply) {
             (Some(added), Some(reply))

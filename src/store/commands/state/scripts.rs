@@ -1,4 +1,5 @@
-//! The record of the loaded scripts, as flushes, evictions and undone entries need it. `commands::scripts::cache` has its format.
+//! Names the hidden record that holds a group's loaded scripts, and keeps a copy of it for undoing a log
+//! entry. `commands::scripts::cache` has the record's format.
 
 use super::State;
 use crate::table::Table;
@@ -12,6 +13,8 @@ pub(crate) fn cache_key() -> Vec<u8> {
 
 /// The record of loaded scripts as it was before the running entry first changed it. Savepoints do not undo
 /// what `EVAL` loads, so an entry that may be undone as a whole needs this copy.
+///
+/// The outer `Option` is `None` until the first change. The inner one is `None` if there was no record.
 #[derive(Default)]
 pub(crate) struct Original(Option<Option<Record>>);
 
@@ -26,6 +29,7 @@ impl Original {
     }
 }
 
+/// Saves the record as the `Original`, if one is wanted and this is the entry's first change to it.
 pub(crate) fn before_change(state: &mut State) {
     if let Some(Original(record @ None)) = &mut state.local.original_scripts {
         *record = Some(state.table.peek(state.table.place(&cache_key()), &cache_key()).cloned());

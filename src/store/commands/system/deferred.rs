@@ -47,7 +47,8 @@ const FORGOTTEN: &str =
 const ERASED_REPLY: &str = "EXECUTED the write has run, but a compaction has erased its reply";
 const ERASED_ERROR: &str = "ERR the write has failed, and a compaction has erased its error";
 
-/// Returns the result with which a compaction replaces `outcome`, if `outcome` may quote a key or a value.
+/// Returns the result with which a compaction replaces `outcome`, if `outcome` may quote a key or a value. A
+/// compaction erases deleted data for good.
 pub fn without_data(outcome: &deferred::Outcome) -> Option<deferred::Outcome> {
     let text = match outcome.status {
         Status::Applied if named::records::may_hold_data(outcome.reply(Version::Resp3)) => ERASED_REPLY,
@@ -84,6 +85,8 @@ pub(crate) fn erase_results(state: &mut State) {
 /// The error of a write whose class no longer has the groups for which the write was queued.
 pub const DROPPED: &str =
     "ERR the class of this write was dropped or restored since, or resized below feature level 6";
+/// Begins the error text in which a `Condition::Claim` records its time. A claim marks a queued write that a
+/// transaction will run instead.
 const CLAIMED: &str = "CLAIMED ";
 
 /// The time in the result of a `Condition::Claim`. `None` for the result of a write.
@@ -92,8 +95,8 @@ pub fn claimed_at(outcome: &deferred::Outcome) -> Option<Stamp> {
     quorate_resp::named::decimal(text.trim_ascii_end()).map(Stamp)
 }
 
-/// Returns how many of a batch's [`BATCH_WRITES_MAX`] places a write takes. A write that can reach a log
-/// entry's work limit takes the whole batch.
+/// Returns how many writes this one counts as, towards a batch's limit of [`BATCH_WRITES_MAX`]. A write that
+/// can reach a log entry's work limit takes the whole batch.
 pub fn places(command: &[u8], is_conditional: bool) -> usize {
     match deferred::command_of(command) {
         Some(command) if work::is_counted(command.op) || matches!(command.op, Op::Lrem | Op::Linsert) => {
@@ -135,6 +138,9 @@ pub(crate) fn run(
 }
 
 /// Executes the write unless it has run before. Returns the encoded result of the first attempt.
+///
+/// A write is *handed over* if a member submits it for a removed node. It is then recorded under the id of
+/// its queue, and not under the sender's position.
 fn run_once(
     state: &mut State,
     header: &DeferredHeader,
@@ -160,7 +166,8 @@ fn run_once(
     let other = last_of(state, &key).filter(|(queue, _)| *queue != header.queue);
     if let Some((queue, last)) = other {
         state.remove(&key);
-        // The node that had this position may still return.
+        // Another node had this position before, and its queue may still be submitted. So keep that queue's
+        // last sequence number.
         let is_known = last_of(state, &former_key(queue)).is_some_and(|(known, _)| known == queue);
         if level::CAPACITY <= state.level && !is_handed_over && !is_known {
             state.remove(&former_key(queue));
@@ -194,6 +201,7 @@ fn put_last(state: &mut State, key: &[u8], queue: u64, sequence: u64) {
     state.put_object_field(key, Kind::Audit, LAST, [queue, sequence].map(u64::to_be_bytes).as_flattened());
 }
 
+/// Checks the write's condition, and runs the write under its user's rules. Returns the result to store.
 fn attempt(
     state: &mut State,
     header: &DeferredHeader,
@@ -217,30 +225,31 @@ fn attempt(
     if let Some((status, text)) = refusal {
         return deferred::Outcome::error(status, &text);
     }
-    let (mut made, mut resp2, memory_max) = (Replies::default(), Vec::new(), state.entry.memory_max);
+    let (mut built, mut resp2, memory_max) = (Replies::default(), Vec::new(), state.entry.memory_max);
     if memory_max == 0 {
         state.entry.memory_max = header.quota;
     }
     if let Some(scope) = scope {
-        acl::scope::run(state, (&scope, Some(*command)), Some(&[]), Some(&mut made), execute);
+        acl::scope::run(state, (&scope, Some(*command)), Some(&[]), Some(&mut built), execute);
         // Drop the reply of the `SCOPE` itself.
-        made.bytes.drain(..made.ends[0] as usize);
+        built.bytes.drain(..built.ends[0] as usize);
     } else {
-        execute(state, command, Some(&mut made));
+        execute(state, command, Some(&mut built));
     }
     state.entry.memory_max = memory_max;
-    let status = if made.bytes.starts_with(b"-") { Status::Failed } else { Status::Applied };
-    if REPLY_BYTES_MAX < made.bytes.len() {
+    let status = if built.bytes.starts_with(b"-") { Status::Failed } else { Status::Applied };
+    if REPLY_BYTES_MAX < built.bytes.len() {
         let text: std::borrow::Cow<str> = match status {
             Status::Applied => "EXECUTED the write has run, but its reply was too long to keep".into(),
-            _ => String::from_utf8_lossy(&made.bytes[1..REPLY_BYTES_MAX / 4]),
+            _ => String::from_utf8_lossy(&built.bytes[1..REPLY_BYTES_MAX / 4]),
         };
         return deferred::Outcome::error(status, &text);
     }
-    named::shapes::convert(command, state.level, &made.bytes, &mut resp2);
-    deferred::Outcome { status, replies: [resp2, made.bytes] }
+    named::shapes::convert(command, state.level, &built.bytes, &mut resp2);
+    deferred::Outcome { status, replies: [resp2, built.bytes] }
 }
 
+/// The key's version. The work of hashing it is charged to the entry.
 fn charged_version(state: &mut State, key: &[u8]) -> Result<u64, CommandError> {
     work::admit_measured(state)?;
     let version = version(state, key)?;

@@ -1,4 +1,5 @@
-//! Commands on hidden records: users, the audit trail, blocked clients, `ONCE`, and writes queued during a partition.
+//! Commands on the records that clients do not see: users, the audit trail, blocked clients, `ONCE`, and
+//! writes queued during a network split.
 
 pub(crate) mod acl;
 pub mod audit;

@@ -51,6 +51,7 @@ pub(crate) fn header(form: u8, tree: usize, key: Key<'_>) -> [u8; 10] {
     header
 }
 
+/// The opcode and the `meta` argument of the record's frame.
 pub(crate) fn kind_and_meta(record: &Record) -> (u8, &[u8]) {
     match record.view() {
         View::String(_) | View::Page(_) => (STRING, &[]),
@@ -110,6 +111,8 @@ pub(crate) fn import<'a>(state: &mut State, keys: &'a [u8]) -> Vec<&'a [u8]> {
     Frames::new(keys).filter_map(|frame| import_key(state, &frame, &mut Vec::new())).collect()
 }
 
+/// Stores or edits the key of one frame, and returns the key. Returns `None` for a malformed frame. Values of
+/// the form `STAGED` take their chunks from the front of `staged`.
 pub(crate) fn import_key<'a>(
     state: &mut State,
     frame: &Frame<'a>,
@@ -208,8 +211,9 @@ fn upload_key() -> Vec<u8> {
     [&PREFIX[..], &[UPLOAD]].concat()
 }
 
-/// If the commands have values that no batch can hold, stores those in chunks and returns the commands as if they had been staged.
-/// The front end has checked that no other value of such a command looks like a reference.
+/// If the commands have values that no batch can hold, stores those in chunks and returns the commands with
+/// chunk references in their place, as after an upload. The front end has checked that no other value of such
+/// a command looks like a reference.
 pub(crate) fn chunk_values(state: &mut State, commands: &[u8]) -> Option<Vec<u8>> {
     let mut parts = Vec::new();
     let rewritten = (BATCH_BYTES_MAX < commands.len()).then(|| rewrite(state, commands, true, &mut parts))?;
@@ -222,11 +226,14 @@ pub(crate) fn chunk_values(state: &mut State, commands: &[u8]) -> Option<Vec<u8>
     Some(rewritten)
 }
 
+/// Ends what `chunk_values` began, after its commands have run.
 pub(crate) fn release_values(state: &mut State) {
     state.entry.staged = None;
     state.remove(&upload_key());
 }
 
+/// Copies the commands with each oversized value stored in chunks, and adds those chunks to `parts`.
+/// `is_outer` is false within a transaction.
 fn rewrite(state: &mut State, commands: &[u8], is_outer: bool, parts: &mut Vec<Part>) -> Vec<u8> {
     let mut out = Vec::new();
     for frame in Frames::new(commands) {

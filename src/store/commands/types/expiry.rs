@@ -38,8 +38,8 @@ impl Unit {
         earlier.is_none_or(|(unit, _)| unit == self && level::TRANSACTIONS <= level)
     }
 
-    /// The time that `number` of this unit stands for, which may be before the Unix epoch. Feature level 1
-    /// refuses `i64::MAX`.
+    /// Converts `number` of this unit to milliseconds since the Unix epoch, which may be negative. Returns
+    /// `None` on overflow, and at feature level 1 also for `i64::MAX`.
     fn moment(self, number: i64, now: Stamp, level: u64) -> Option<i64> {
         self.since_epoch(number, now).filter(|moment| *moment < i64::MAX || level::TRANSACTIONS <= level)
     }
@@ -67,9 +67,13 @@ impl Unit {
 /// The NX, XX, GT and LT conditions of EXPIRE and related commands.
 #[derive(Default)]
 pub(crate) struct Conditions {
+    /// NX: the key must have no deadline.
     without: bool,
+    /// XX: the key must have a deadline.
     with: bool,
+    /// GT: the new deadline must be later than the current one.
     later: bool,
+    /// LT: the new deadline must be earlier than the current one.
     earlier: bool,
 }
 

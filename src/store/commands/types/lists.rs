@@ -17,6 +17,7 @@ use quorate_resp::batch::Args;
 use quorate_resp::blob::Reference;
 use quorate_resp::events::Class;
 
+/// The number of a list's only tree.
 const ELEMENTS: usize = 0;
 const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
 
@@ -215,7 +216,8 @@ impl<'a> Search<'a> {
         if self.is_from_right { len - 1 - step } else { step }
     }
 
-    /// Returns the steps at which the search found a match, and the length of the list.
+    /// Returns the steps at which the search found a match, and the length of the list. A step is the
+    /// distance from the end at which the search starts.
     fn run(
         &self,
         state: &mut State,

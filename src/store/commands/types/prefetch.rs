@@ -29,6 +29,7 @@ const VISITS_MAX: usize = 16 << 10;
 /// memory.
 const PAGES_BYTES_MAX: usize = 16 << 20;
 
+/// Collects the disk reads that one batch needs in `reads`.
 pub(crate) struct Plan<'t> {
     table: &'t Table,
     reads: &'t mut Reads,
@@ -36,7 +37,9 @@ pub(crate) struct Plan<'t> {
     pub hits: Vec<Place>,
     /// Whether no command of the batch reads more than the records of its keys.
     pub is_simple: bool,
+    /// The number of records examined so far.
     visits: usize,
+    /// Whether the command that is being examined writes.
     is_write: bool,
 }
 
@@ -76,6 +79,8 @@ impl<'t> Plan<'t> {
         Plan { table, reads, hits: Vec::new(), is_simple: true, visits: 0, is_write: false }
     }
 
+    /// Adds the values that a batch's commands will read. `runs_reads` says whether this replica executes the
+    /// batch's read-only commands.
     pub fn add_batch(&mut self, batch: &[u8], runs_reads: bool) {
         for command in Frames::new(batch).filter_map(|frame| frame.command()) {
             let is_named = command.op == Op::Once;
@@ -92,7 +97,8 @@ impl<'t> Plan<'t> {
         }
     }
 
-    /// The operations in a piece of a resize, and the staged chunks that they join.
+    /// Adds the values that one message of a resize will read: the records that its `operations` edit, and
+    /// the uploaded chunks in `joined`.
     pub fn add_piece(&mut self, operations: &[u8], joined: Vec<Part>) {
         (self.is_write, self.is_simple) = (true, false);
         self.add_chunks(joined.into_iter());

@@ -39,7 +39,9 @@ const PART_SHIFT: u32 = 24;
 struct Options<'a> {
     pattern: Option<Pattern<'a>>,
     count: usize,
+    /// The `TYPE` option.
     kind: Option<&'a [u8]>,
+    /// False with `NOVALUES`.
     values: bool,
 }
 
@@ -47,6 +49,7 @@ impl<'a> Options<'a> {
     fn new() -> Options<'a> {
         Options { pattern: None, count: 10, kind: None, values: true }
     }
+    /// `of_keys` is true for SCAN, and false for the scans of one key's elements.
     fn parse(mut args: Args<'a>, of_keys: bool, level: u64) -> Result<Options<'a>, CommandError> {
         let mut options = Options::new();
         while let Some(option) = args.next() {
@@ -147,7 +150,8 @@ pub(crate) fn keys(state: &State, database: u8, mut args: Args<'_>, reply: &mut 
     let mut seen = 0;
     let records = records.inspect(|_| seen += 1);
     let found: Vec<_> = records.filter(|r| is_listed(state, database, r) && options.wants(r)).collect();
-    // `used` can hold emptied buckets. Their number differs after a snapshot load, so all buckets are charged, as in SCAN.
+    // The table's set of used buckets can include emptied ones, so the number of visited buckets differs
+    // after a snapshot load. All buckets are therefore charged, as in SCAN.
     options.charge(seen + state.table.bucket_count() / 32, reply)?;
     reply.array(found.len());
     found.iter().for_each(|record| reply.bulk(database::name(record.key())));

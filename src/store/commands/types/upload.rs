@@ -63,8 +63,8 @@ fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outco
         Some(count) if index < count => return Ok(()),
         _ => return Err(CommandError::UploadLost),
     }
-    // Some uploads are allowed even in a full store, because their command may be one that runs there. That
-    // is known only at `STAGED`.
+    // Allow some uploaded bytes even in a full store, because the command may be one that a full store
+    // accepts. The command is not known before `STAGED`.
     let allowance =
         STAGED_COMMAND_BYTES_MAX as u64 + state.table.timers().reserved().unused.min(state.entry.memory_max);
     let is_allowed = level::METERING <= state.level && state.table.blobs().staged_bytes() < allowance;
@@ -156,8 +156,8 @@ fn take(state: &State, mut args: Args<'_>) -> Result<(Vec<u8>, u64), CommandErro
     let fingerprint =
         next(&mut args)?.try_into().map(u64::from_le_bytes).map_err(|_| CommandError::Syntax)?;
     let whole = Reference::parse(&parts).unwrap_or_default().whole();
-    // Each chunk may be used only once, as a front end does. By repeating chunks, a short entry could stand
-    // for a command of any size.
+    // Each chunk may be used only once, which holds for all uploads of a correct front end. By repeating
+    // chunks, a short entry could stand for a command of any size.
     let unused = if level::METERING <= state.level { upload.len() } else { usize::MAX };
     let mut unused = unused.checked_sub(whole.len).ok_or(CommandError::Syntax)?;
     let mut body = blob::pieces(&state.table, whole).ok_or(CommandError::UploadLost)?.concat();

@@ -1,8 +1,8 @@
-//! [`Cost`]: how the work of each command is bounded. The match has no wildcard, so a new command must be given a class.
+//! [`Cost`]: how the work of each command is bounded. The match in `classify` has no wildcard, so each new command must be given a `Cost`.
 
 use quorate_resp::Op;
 
-/// Changing the class of a command needs a new feature level.
+/// Changing the `Cost` of a command needs a new feature level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Cost {
     /// A command that takes time in proportion to its arguments, or to the data that it deletes. So repeating

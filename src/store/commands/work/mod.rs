@@ -63,8 +63,9 @@ pub(crate) fn is_counted(op: Op) -> bool {
     matches!(Cost::of(op), Cost::Estimated | Cost::Metered)
 }
 
-/// Checks the second, higher limit for a `Cost::Metered` command. Outside a transaction, such a command is
-/// refused at `WORK_MAX` like any other. A transaction is admitted as a whole, so its steps need this check.
+/// Checks the second, higher limit for a `Cost::Metered` command, which is one that counts its own work as it
+/// runs. Outside a transaction, such a command is refused at `WORK_MAX` like any other. A transaction is
+/// admitted as a whole, so its steps need this check.
 pub(crate) fn admit_metered(state: &State) -> Outcome {
     if state.entry.work < 4 * WORK_MAX {
         return Ok(());
@@ -85,6 +86,7 @@ pub(crate) fn end(state: &mut State, op: Op, before: u64) {
     }
 }
 
+/// Fails if the entry has done too much work for another command whose work is measured.
 pub(crate) fn admit_measured(state: &State) -> Outcome {
     if state.entry.work < MEASURED_MAX || state.level < level::METERING {
         return Ok(());

@@ -44,13 +44,16 @@ impl Keyspace {
         self.parts.holders().filter(move |holder| self.is_excluded(needed, holder))
     }
 
-    /// Lets commands that are about to run with these locks check their undeclared keys.
+    /// Makes the held locks visible to commands that are about to run with the locks `needed`, if they may
+    /// use keys that they have not declared, as scripts can. Each such key is checked when it is used.
     pub(super) fn expose_held_locks(&mut self, needed: &[u64]) {
         if self.has_queue() && needed.contains(&UNDECLARED) {
             self.state.entry.held_locks = self.parts.locks().into_iter().cloned().collect();
         }
     }
 
+    /// Runs a batch, or answers all its commands with `LOCKED` if it must wait for a part or behind an
+    /// earlier batch of its node. A batch of the log that waits also reserves locks for its node.
     pub(super) fn run_unless_locked(
         &mut self,
         batch: &[u8],
@@ -80,6 +83,7 @@ impl Keyspace {
         self.state.entry.held_locks.clear();
     }
 
+    /// Runs a batch, but refuses the commands that need the locks of a stuck part.
     #[cold]
     fn run_unless_stuck(&mut self, batch: &[u8], is_entry: bool, mut replies: Option<&mut Replies>) {
         let (mut start, mut end) = (0, 0);
@@ -98,7 +102,9 @@ impl Keyspace {
         self.run(&batch[start..], is_entry, replies);
     }
 
-    /// Answers a `Resume`. Nothing is reserved for a connection that waits for a late transaction, because others would wait with it.
+    /// Answers a `Resume` with a byte for each connection, which is 1 if it must still wait, and reserves the
+    /// connections' locks. Nothing is reserved for a connection that waits for a late transaction, because
+    /// others would wait with it.
     pub(super) fn resume(&mut self, Message { number, extra, body, .. }: Message<'_>) -> Vec<u8> {
         let now = self.state.now;
         let node = self.sender();

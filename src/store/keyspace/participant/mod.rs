@@ -1,9 +1,12 @@
 //! The participant's side of transactions across partitions: answers the messages of their coordinators.
 //!
-//! A *part* is one group's share of a transaction: its commands and their locks. A *barrier* is a part that
-//! changes nothing, and whose locks exclude only other transactions. `guard` keeps other batches away from
-//! locked keys, and `queue` decides who gets a lock next. `tentative` keeps a transaction atomic when it
-//! meets a limit in one of its groups.
+//! A *part* is one group's share of a transaction: its commands and their locks. A coordinator asks for the
+//! locks in numbered *attempts*. It may then run numbered *steps*, whose replies are recorded, before it
+//! commits. Another node may *take over* a transaction whose coordinator is silent. A *barrier* is a part
+//! that changes nothing, and whose locks exclude only other transactions.
+//!
+//! `guard` keeps other batches away from locked keys, and `queue` decides who gets a lock next. `tentative`
+//! keeps a transaction atomic when it meets a limit in one of its groups.
 
 mod guard;
 mod offline;
@@ -49,6 +52,7 @@ pub type Announce = Arc<dyn Fn() -> Arc<()> + Send + Sync>;
 /// Tells the coordinator of a transaction, if it runs on this node, that its part has got its locks or should give them up.
 pub type Notify = Arc<dyn Fn(&Id) + Send + Sync>;
 
+/// A reply that has only a status.
 fn bare(status: Status) -> Vec<u8> {
     status.reply(0, &[])
 }
@@ -83,7 +87,7 @@ impl Keyspace {
         }
     }
 
-    /// Runs a batch of the log or a read batch.
+    /// Runs a batch of the log (`is_entry`) or a read batch, and respects the locks of open transactions.
     #[inline(always)]
     pub(super) fn run_guarded(&mut self, batch: &[u8], is_entry: bool, replies: Option<&mut Replies>) {
         if self.parts.is_empty() && batch.first() != Some(&OPCODE) {
@@ -101,6 +105,7 @@ impl Keyspace {
         }
     }
 
+    /// Answers a batch of transaction messages, or runs a batch of commands unless their keys are locked.
     #[inline(never)]
     fn run_beside_parts(&mut self, batch: &[u8], is_entry: bool, mut replies: Option<&mut Replies>) {
         if self.state.level < level::METERING || batch.is_empty() || self.state.crdt.is_some() {
@@ -152,6 +157,7 @@ impl Keyspace {
         }
     }
 
+    /// Whether the feature level has the lock queue (`queue`).
     fn has_queue(&self) -> bool {
         level::CAPACITY <= self.state.level
     }
@@ -161,7 +167,8 @@ impl Keyspace {
         sender_of(self.state.group, self.state.entry.origin.node).0
     }
 
-    /// The reply to a message. `None` stands for `Status::Gone`.
+    /// Handles a message and returns its reply. `None` stands for `Status::Gone`. `is_answered` says whether
+    /// this replica sends the reply.
     fn receive(&mut self, message: Message<'_>, is_answered: bool) -> Option<Vec<u8>> {
         let (Message { verb, id, number, extra, body, .. }, node) = (message, self.sender());
         let phase = self.parts.open.get(&id).map(|open| open.phase);
@@ -215,7 +222,8 @@ impl Keyspace {
         Some(Open { attempt, changed: self.state.now, ..open })
     }
 
-    /// A new attempt shows that the previous one has failed, so the part may lose its locks here.
+    /// Answers a `Prepare`, which asks for the locks without queueing. A new attempt shows that the previous
+    /// one has failed, so the part may lose its locks here.
     fn prepare_part(&mut self, id: Id, attempt: u32, encoded: &[u8]) -> Option<Vec<u8>> {
         let mut open = self.begin_attempt(id, attempt, encoded)?;
         let status = self.parts.lock_status(&id, &open, self.state.now);
@@ -256,6 +264,8 @@ impl Keyspace {
         (!verdicts.is_empty()).then(|| self.timed_reply(Status::Refused, 2 * verdicts.len(), write))
     }
 
+    /// Answers an `Inquire`: marks the part as taken over, and reports its phase. If the group has no such
+    /// part, it records that the transaction may no longer be prepared.
     fn inquire(&mut self, id: Id) -> Option<Vec<u8>> {
         let Some(open) = self.parts.open.remove(&id) else {
             if !canary::on(Canary::PreparedAfterAbort) {
@@ -336,7 +346,8 @@ impl Keyspace {
         };
         (self.state.now, self.state.entry.reserve) = (now, reserve);
         self.state.entry.held_locks.clear();
-        // A commit without replies is not recorded, so a barrier's coordinator learns that another node has ended it.
+        // A commit without replies is not recorded. If another node has ended a barrier, the commit of its
+        // own coordinator therefore gets `Status::Committed`, which tells it so.
         if is_recorded && reply.len() <= LENGTH_MAX && !(is_commit && made.ends.is_empty()) {
             table::record(&mut self.state, &id, step, &reply);
         }

@@ -1,7 +1,8 @@
 //! The lock queue of transactions across partitions, from feature level 5 on.
 //!
 //! A *part* is this group's share of a transaction. A part that must wait stays in the table, and gets its
-//! locks in the entry that frees them, so waiting costs its coordinator no round of replication.
+//! locks in the entry that frees them, so waiting costs its coordinator no round of replication. A part is
+//! *late* once it has made no progress for its timeout, and *stuck* some seconds later.
 //!
 //! Waiters are served oldest first. A holder gives way to an older waiter only when its coordinator makes a
 //! new attempt, which it does while it waits in another group. So no cycle of waits lasts, and a coordinator
@@ -67,6 +68,8 @@ impl Keyspace {
         self.state.entry.origin = sender;
     }
 
+    /// Answers an `Enqueue`: creates the part or begins a new attempt of it. A holder gives its locks up if
+    /// an older waiter wants them, and a waiter gets them if they are free.
     pub(super) fn enqueue(&mut self, id: Id, attempt: u32, encoded: &[u8]) -> Option<Vec<u8>> {
         self.drop_stuck_barriers();
         let mut open = self.begin_attempt(id, attempt, encoded)?;
@@ -88,6 +91,8 @@ impl Keyspace {
         }
     }
 
+    /// The reply to an `Enqueue` or a `Poll`: the part's recorded refusal, `Ok` if it has its locks, `Stuck`
+    /// if it waits for a late holder or the group is frozen, and otherwise `Wait`.
     fn standing(&self, id: &Id, own: &Open) -> Option<Vec<u8>> {
         if own.is_refused {
             return table::recorded(&self.state, id, REFUSAL_STEP).map(Vec::from);
@@ -113,6 +118,8 @@ impl Keyspace {
         }))
     }
 
+    /// Answers a `Confirm`: lets a part that holds its locks run, because another group has begun to run the
+    /// transaction. Returns `None` if the part is missing or still waits.
     pub(super) fn confirm(&mut self, id: Id) -> Option<()> {
         if self.parts.open.get(&id).filter(|open| open.phase != Phase::Waiting)?.phase == Phase::Locked {
             let (open, now) = (self.parts.open.remove(&id)?, self.state.now);

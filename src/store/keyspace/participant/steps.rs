@@ -1,4 +1,6 @@
-//! Runs the commands and steps of a transaction that holds its locks.
+//! Runs the commands and steps of a transaction across partitions that holds its locks. A *step* is a
+//! numbered message of the coordinator that runs in this group before the commit. A *tentative* step is
+//! undone afterwards, and its writes are repeated at the commit (`tentative`).
 
 use super::{Keyspace, table};
 use crate::commands::search;

@@ -1,7 +1,11 @@
 //! [`Parts`]: the open cross-partition transactions of a group, and the nodes whose batches wait for them.
 //!
-//! A *part* is this group's share of a transaction. Parts and waiting nodes are stored as hidden records, so
-//! snapshots and digests cover them. They survive `FLUSHALL`, and do not count against the memory quota.
+//! A *part* is this group's share of a transaction. Its coordinator asks for the locks in numbered
+//! *attempts*, and may then run numbered *steps*. The writes of a *tentative* step are deferred until the
+//! commit. An *enqueued* part waits in the lock queue of feature level 5 (`queue`).
+//!
+//! Parts and waiting nodes are stored as hidden records, so snapshots and digests cover them. They survive
+//! `FLUSHALL`, and do not count against the memory quota.
 //!
 //! ```text
 //! PREFIX · h · id                phase u8 · flags u8 · attempt u32 · step u32 · changed u64 · began u64 · origin, if enqueued · group u32...
@@ -12,6 +16,7 @@
 //! PREFIX · w · node u8           is stopped u8 · reserved until u64 · from feature level 5 on: priority u64 · lock u64...
 //! origin                         node u8 · shard u8 · incarnation u64
 //! ```
+//!
 //! Changing a timeout of this module needs a new feature level.
 
 use crate::commands::state::{State, as_string};
@@ -52,17 +57,21 @@ pub(super) enum Phase {
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Open {
     pub phase: Phase,
+    /// Whether another node has taken the transaction over. The coordinator can then make no further attempt.
     pub is_taken_over: bool,
     /// The front end that enqueued the part, and so owns its watches. `None` for a part of feature level 4.
     pub origin: Option<Origin>,
     /// The part was enqueued, and its commands were refused when its turn came.
     pub is_refused: bool,
+    /// The number of the latest attempt to get the locks.
     pub attempt: u32,
+    /// The number of the last step that has run.
     pub step: u32,
     /// When the part last made progress.
     pub changed: Stamp,
     /// The time that all its steps see, so that no key expires between them.
     pub began: Stamp,
+    /// The encoded ids of all groups of the transaction.
     pub groups: Vec<u8>,
     pub terms: Terms,
 }
@@ -70,8 +79,10 @@ pub(super) struct Open {
 /// The properties that are derived from the part's record. They are reset at the commit.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Terms {
+    /// The part with the lower number is older, and gets a contested lock.
     pub priority: u64,
     pub timeout_ms: u32,
+    /// Whether the part changes nothing, and its locks exclude only other transactions.
     pub is_barrier: bool,
     pub locks: Locks,
 }
@@ -83,6 +94,7 @@ pub(super) struct Claim {
     pub locks: Locks,
 }
 
+/// A node whose batches wait for locks.
 #[derive(PartialEq, Eq, Debug)]
 struct Waiter {
     /// A batch of the node was turned away, so its later ones must not run first.
@@ -233,6 +245,7 @@ impl Open {
         self.phase == Phase::Locked && self.is_taken_over && self.origin.is_some()
     }
 
+    /// The time that the part's steps see, while it is running.
     pub fn frozen_time(&self) -> Option<Stamp> {
         (self.phase == Phase::Running).then_some(self.began)
     }
@@ -312,7 +325,8 @@ impl Parts {
     /// Whether a part of feature level 4 may have its locks. The part must not be in the table. A younger
     /// holder gives way to an older waiter, so there is no deadlock.
     pub(super) fn lock_status(&self, id: &Id, own: &Open, now: Stamp) -> Status {
-        // A node's reservation waits for all holders, so a part that waits for the reservation does too.
+        // A node that has reserved the group waits for all holders. So a part that waits behind that
+        // reservation waits for all holders too.
         let is_reserved = self.waiters.values().any(|waiter| now < waiter.reserved_until);
         let mut must_wait = is_reserved && !own.holds_locks();
         for (other_id, other) in self.open.iter().filter(|(_, other)| other.phase != Phase::Committed) {
@@ -352,6 +366,7 @@ impl Parts {
         self.waiters.get(&node).is_some_and(|waiter| waiter.is_stopped)
     }
 
+    /// Records that the node's batches wait, and reserves the locks in `claim` for `RESERVED_MS`.
     pub(super) fn reserve(&mut self, state: &mut State, node: u8, is_stopped: bool, claim: Option<Claim>) {
         let reserved_until = Stamp(state.now.0.saturating_add(RESERVED_MS));
         let mut value = vec![is_stopped.into()];
@@ -364,6 +379,7 @@ impl Parts {
         self.waiters.insert(node, Waiter { is_stopped, reserved_until, claim });
     }
 
+    /// Ends the node's reservation, unless its batches are still stopped.
     pub(super) fn release(&mut self, state: &mut State, node: u8) {
         if !self.is_stopped(node) {
             self.waiters.remove(&node);

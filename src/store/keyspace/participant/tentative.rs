@@ -37,7 +37,7 @@ impl Keyspace {
     /// Runs `body`, and undoes it.
     fn rehearse<R>(&mut self, body: impl FnOnce(&mut Keyspace, &Savepoint) -> R) -> R {
         let state = &mut self.state;
-        // A resize would otherwise copy each edited collection again.
+        // Hide the rehearsal from a running resize, which would otherwise copy each edited collection again.
         let copy = (state.local.source.take(), state.table.journal.take());
         let budgets = (state.entry.reserve, state.entry.named_reply_bytes);
         let (work, savepoint) = (std::mem::take(&mut state.entry.work), Savepoint::new(state));

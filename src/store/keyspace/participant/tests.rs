@@ -142,7 +142,8 @@ fn tentative_writes_take_effect_with_the_commit_unless_they_are_discarded() {
     }
 }
 
-/// The amount follows the other arguments of a part, and the balance is in snapshots. Never change these bytes.
+/// A commit adds its part's amount to the group's balance. The amount follows the other arguments of a part,
+/// and the balance is in snapshots. Never change these bytes.
 #[test]
 fn a_commit_adds_its_amount_to_the_stored_balance_from_level_6_on() {
     let mut args = Vec::from_iter(Frames::new(&part("a", &[])).flat_map(|it| it.args()).map(Vec::from));

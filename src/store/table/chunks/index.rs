@@ -24,10 +24,11 @@ enum User {
 struct Usage {
     /// The weight of the chunk's record; 0 if there is none.
     weight: u64,
-    /// The bytes that were taken out of the record for the rest of the entry (`packed`).
+    /// The bytes that packing (see `packed`) has moved out of the record for the rest of the log entry.
     packed: u64,
     /// References by keys and uploads.
     owners: i64,
+    /// References by holds.
     holds: i64,
 }
 
@@ -77,7 +78,7 @@ pub(crate) struct Recent {
     pub unchecked: usize,
     /// The chunks that `put_chunk` has added, unless they are packed.
     pub fresh: BTreeSet<u64>,
-    /// Earlier contents of `released`.
+    /// The chunks that packing has moved out of `released`.
     pub released_before: BTreeSet<u64>,
     pub packed: Packed,
 }
@@ -240,6 +241,7 @@ impl Index {
         }
     }
 
+    /// Counts a record whose key is `PREFIX` followed by `name`.
     #[cold]
     fn count_named(&mut self, name: &[u8], record: &Record, change: i64) {
         let is_added = 0 < change;

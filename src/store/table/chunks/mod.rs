@@ -1,4 +1,5 @@
-//! The hidden records that hold the chunks of large values.
+//! The hidden records that hold the chunks of large values. All have the key prefix `PREFIX`, followed by a
+//! byte for their kind.
 
 pub(crate) mod index;
 pub(crate) mod packed;
@@ -13,8 +14,10 @@ pub(crate) const PREFIX: &[u8; 16] = b"\xffblob\xff\x31\xc7\x8a\x4e\xd0\x6b\x95\
 
 const CHUNK: u8 = b'c';
 
+/// The list of the chunks of an unfinished upload.
 pub(crate) const UPLOAD: u8 = b'u';
 
+/// A list of chunks that are kept for readers after their value was deleted.
 pub(crate) const HOLD: u8 = b'h';
 /// A block of a cache's usage records (`commands::execute::eviction`).
 pub(crate) const USES: u8 = b'r';

@@ -1,8 +1,9 @@
-//! [`Packed`]: compresses the chunks of large values that an entry has created and abandoned, by storing repeated blocks once.
+//! [`Packed`]: compresses the chunks of large values that a log entry has created and abandoned, by storing repeated blocks once.
 //!
 //! Below feature level 4, only the end of an entry decides which chunks get a *hold*, which keeps them for
-//! readers, so none can be freed sooner. A short entry can abandon gigabytes, but only of zeros and copies.
-//! Their records are emptied, and the few that remain after the collection are filled again.
+//! readers, so none can be freed sooner. A short entry can abandon gigabytes of chunks. But those can only
+//! consist of zeros and copies of other data, so they compress well. Their records are emptied, and the few
+//! that remain after the garbage collection are filled again.
 
 use super::{chunk, chunk_key};
 use crate::table::Table;

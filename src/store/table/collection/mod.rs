@@ -1,15 +1,19 @@
-//! The structure of lists, sets, sorted sets, streams and large hashes. A [`Reader`] reads one, and an [`Editor`] changes one.
+//! The structure of lists, sets, sorted sets, streams and large hashes, which are all *collections*. A
+//! [`Reader`] reads one, and an [`Editor`] changes one.
 //!
-//! A collection has a few B+ trees whose branches count the entries below them, so an entry is found by key or by rank in O(log n).
-//! The roots are part of the key's record, and a small collection has nothing else. Every other node is a *page*: a hidden record of
-//! bounded size (`pages`). Pages spread over the buckets like any keys, so snapshots, digests and state transfer keep their bounded steps.
+//! A collection has a few B+ trees whose branches count the entries below them, so an entry is found by key
+//! or by *rank* (its index) in O(log n). The roots are part of the key's record, and a small collection has
+//! nothing else. Every other node is a *page*: a hidden record of bounded size (`pages`). Pages spread over
+//! the buckets like any keys, so snapshots, digests and state transfer keep their bounded steps.
 //!
 //! ```text
 //! collection   id u64 · bytes of its pages u64 · longest u32 · meta length u32 · meta · node...
 //! node         height u8 · entries u32 · (order u64 · name length u32 · value length u32 · name · value)...
 //! ```
-//! In a branch, an entry's key is the lower bound of a child, and its value is the child's page number u64 and its count u64.
-//! The shape of the trees is replicated state: changing a limit of `node` or a rule of `editor` needs a new feature level.
+//!
+//! In a branch, an entry's key is the lower bound of a child, and its value is the child's page number u64
+//! and its count u64. The shape of the trees is replicated state: changing a limit of `node` or a rule of
+//! `editor` needs a new feature level.
 
 mod field_deadlines;
 pub(crate) mod node;
@@ -68,6 +72,7 @@ pub(crate) struct Collection {
     pub(crate) page_bytes: u64,
     /// An upper bound of the length of any name or value.
     pub(crate) longest: u32,
+    /// Data of the collection's type, such as a stream's counters.
     pub(crate) meta: Vec<u8>,
     /// A tree without a root here is empty. Invariant: a root that is a branch has at least two children.
     pub(crate) roots: Vec<Node>,

@@ -30,6 +30,7 @@ pub(crate) static EMPTY: Node = Node::new(0);
 /// Entries are sorted by `order`, then by `name`. Comparing `order` reads no other memory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Key<'a> {
+    /// A hash, a score, a time or a number, depending on the tree.
     pub order: u64,
     pub name: &'a [u8],
 }
@@ -78,6 +79,7 @@ impl Child {
     }
 }
 
+/// Locates one entry in `Node::data`.
 #[derive(Clone, Copy)]
 struct Slot {
     order: u64,
@@ -212,7 +214,8 @@ impl Node {
         }
         slots.binary_search_by(|slot| slot.order.cmp(&key.order).then_with(|| self.name(*slot).cmp(key.name)))
     }
-    /// The child of a branch that holds the rank, and the rank within it. The rank after the last entry belongs to the last child.
+    /// The child of a branch that holds the leaf entry with this rank (its index among all leaf entries below
+    /// the branch), and the rank within that child. The rank after the last entry belongs to the last child.
     pub(crate) fn child_of_rank(&self, rank: usize) -> (usize, usize) {
         if rank < self.total / 2 {
             let (mut index, mut left) = (0, rank);

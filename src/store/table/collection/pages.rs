@@ -115,7 +115,7 @@ impl Address {
         Record::page(self.place.mark, Page { key: self.key, node })
     }
     fn put(&self, table: &mut Table, record: Record) {
-        // Below feature level 3 a client could write any key.
+        // Remove any record with this key first, because below feature level 3 a client could write any key.
         table.remove(self.place, &self.key);
         table.insert(self.place, record);
     }

@@ -1,4 +1,5 @@
-//! Reads a collection: [`Reader`] gives its trees, and a [`Tree`] finds entries by key or by rank.
+//! Reads a collection: [`Reader`] gives its B+ trees, and a [`Tree`] finds entries by key or by *rank*, which
+//! is an entry's index in its tree.
 
 use super::node::{EMPTY, Entry, Key, Node};
 use super::pages::{Address, Hint};

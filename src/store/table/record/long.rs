@@ -29,8 +29,11 @@ pub(super) const STUB_BYTES: usize = SUMMARY_BYTES + ValueDigest::BYTES;
 pub(crate) struct Summary {
     /// The record's first byte in a snapshot.
     pub kind: u8,
+    /// The length of the encoded value.
     pub len: u32,
+    /// The logical bytes of the value.
     pub weight: u32,
+    /// The length of its longest string.
     pub longest: u32,
 }
 

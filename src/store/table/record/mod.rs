@@ -38,7 +38,8 @@ pub(super) const CHANGED: u64 = 1 << 10;
 pub(super) const NEW: u64 = 1 << 9;
 /// The record was used since the cache's eviction sweep last passed it.
 pub(super) const USED: u64 = 1 << 8;
-/// The mask of a key's length. No `Value::String` has a key this long, so no header equals a `rank_end`.
+/// The mask of a key's length in the header. No `Value::String` has a key this long, so no header equals a
+/// `rank_end`.
 const KEY_LEN: u64 = USED - 1;
 const LOW_BITS: u64 = (1 << 16) - 1;
 const DEADLINE_BYTES: usize = 8;
@@ -52,6 +53,7 @@ pub(crate) struct Record {
     value: Value,
 }
 
+/// The key and the value. `Other` also holds the deadline and the value's digest, if that is known.
 #[derive(Clone)]
 enum Value {
     /// The key, the string, space for the digest if it is long, and the deadline if it has had one.
@@ -237,6 +239,7 @@ impl Record {
     pub(super) fn flags(&self, mask: u64) -> u64 {
         self.header & mask
     }
+    /// Clears the flags in `mask`, and then sets `flags`.
     #[inline(always)]
     pub(super) fn set_flags(&mut self, mask: u64, flags: u64) {
         self.header = self.header & !mask | flags;

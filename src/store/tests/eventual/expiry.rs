@@ -1,4 +1,4 @@
-//! Stale replicas and wrong clocks delete no live key.
+//! Tests that, in an eventually consistent group, stale replicas and wrong clocks delete no live key.
 
 use super::*;
 use quorate_core::wire::level::Vote;

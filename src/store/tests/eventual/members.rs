@@ -213,7 +213,8 @@ fn a_former_replica_passes_on_no_lost_write_of_a_host() {
     assert_eq!(group.agreed("MGET lost late again"), "nil 3 2");
 }
 
-/// One random step of an operator. A leaver in `awaited` hands over, and any other is removed even if it is cut off.
+/// Takes one random step of an operator. A leaving node in `awaited` first hands its writes over, and any
+/// other is removed even if it is cut off.
 fn operate(group: &mut Group, prng: &mut Prng, awaited: &mut NodeSet, skips_wait: bool) {
     let (Hosts { current, goal, .. }, all) = (group.hosts.clone(), group.hosts.positions());
     let [from, to] = [(); 2].map(|()| 1 + prng.below(5) as u8);

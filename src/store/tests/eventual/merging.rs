@@ -1,4 +1,4 @@
-//! The merge rules, tombstones and repairs.
+//! Tests the merge rules, tombstones and repairs of an eventually consistent group.
 
 use super::*;
 

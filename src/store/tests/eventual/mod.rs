@@ -205,7 +205,8 @@ impl Group {
             .map(NodeId)
             .collect();
         let (now, node) = (self.now, self.nodes.get_mut(&id).unwrap());
-        // A node keeps a wrong clock only while it knows too few others.
+        // Only a node with a correct clock gets time bounds. A real node keeps a wrong clock only while it
+        // hears from too few others to get any.
         let right = TimeBounds { earliest: node.clock(now), latest: node.clock(now) };
         node.core.set_time_bounds((node.skew_ms == 0).then_some(right));
         node.step(now, Input::Clock { clock: node.clock(now) });

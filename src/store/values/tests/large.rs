@@ -10,7 +10,8 @@ use quorate_resp::{Op, batch};
 const LEN: usize = 1500;
 /// Half the slack and a few pages, on top of the slack itself.
 const EXCESS_BYTES_MAX: u64 = 160 << 10;
-/// A set operation holds the pages of one window beside the slack.
+/// A set operation works through its sources in windows (ranges of hashes), and holds the pages of one window
+/// in addition to the slack.
 const WINDOW_BYTES_MAX: u64 = 5 << 20;
 
 /// `#` stands for a number, and `~` for as many letters as `width` says.

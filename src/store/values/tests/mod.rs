@@ -168,7 +168,8 @@ impl Host {
     }
 }
 
-/// `K` stands for a number below 12, `N` for one below 400, and `V` for a value that is usually long.
+/// A `|`-separated list of command patterns. `K` stands for a number below 12, `N` for one below 400, and `V`
+/// for a value that is usually long.
 pub(crate) const COMMANDS: &str = "SET sK V|SET sK V PX 9000|SET sK V NX|SET sK V GET|GET sK|APPEND sK V|STRLEN sK|GETRANGE sK 3 9|SETRANGE sK 5 x|\
     GETDEL sK|GETEX sK PERSIST|MGET sK sK hK|DEL sK|EXPIRE sK N|PERSIST sK|TTL sK|TYPE hK|EXISTS jK|RENAME sK sK|COPY hK hK REPLACE|\
     SET hK V|DEL hK|HSET hK fK V|HGET hK fK|HDEL hK fK|HGETALL hK|HINCRBY hK n 1|HPEXPIRE hK 500 FIELDS 1 fK|MEMORY USAGE hK|DUMP hK|\
@@ -378,7 +379,8 @@ fn bounds_on_the_charges_of_cold_documents_change_no_reply() {
     host.ask("FT.CREATE i SCHEMA t TEXT");
     (0..100).for_each(|key| _ = host.ask(&format!("HSET {key} t tea other {key}{}", "x".repeat(9000))));
     host.take_snapshot(|_| {});
-    // With the bounds the store has over 4 MiB, and without them less than one.
+    // The store has over 4 MiB if cold documents are charged by their upper bounds, and less than 1 MiB by
+    // their exact sizes.
     for (limit, len, expected, has_read) in
         [(8, 10, ":1", false), (1, 10, ":1", true), (1, 60_000, "-OOM", true)]
     {

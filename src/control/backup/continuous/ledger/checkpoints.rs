@@ -1,4 +1,9 @@
-//! Decides when a group needs a checkpoint, and handles objects that the destination has lost.
+//! Decides when a group needs a checkpoint in the continuous backup, and handles objects that the destination
+//! has lost.
+//!
+//! A checkpoint is either full or a *delta* on the one before it. A full checkpoint, the *root*, and its
+//! deltas are a *chain*. A *gap* is a time span that cannot be restored. *Eventual* groups are eventually
+//! consistent, and ship no log.
 
 use super::{Group, Ledger, Progress, TAKEOVER_MS};
 use crate::backup::continuous::objects::Checkpoint;
@@ -10,13 +15,15 @@ const CHECKPOINT_PAUSE_MS: u64 = 60_000;
 pub(in super::super) const EVENTUAL_CHECKPOINT_MS: u64 = 300_000;
 
 impl Ledger {
-    /// Whether a chain must be replaced by a new full checkpoint. A full checkpoint is needed until its
-    /// successor is as old as the retention time. So with a third of that time left to take the successor, no
-    /// needed object gets older than twice the retention time.
+    /// Whether a chain must be replaced by a new full checkpoint, which is when its root is two thirds of the
+    /// retention time old. The root is needed until its successor is as old as the retention time. So if the
+    /// successor is taken within the remaining third, no needed object gets older than twice the retention
+    /// time.
     fn is_expiring(&self, root_ms: u64, now: u64) -> bool {
         self.plan.retention_ms / 3 * 2 <= now.saturating_sub(root_ms)
     }
 
+    /// Whether the group's state may differ from its newest checkpoint.
     fn has_changed(&self, group: &Group) -> bool {
         // Each replica of an eventual group numbers its own slots, so another node's checkpoint cannot be
         // compared.
@@ -24,6 +31,8 @@ impl Ledger {
         is_foreign || group.facts.replica.iter().any(|it| it.applied.get() != group.progress.checkpoint_slot)
     }
 
+    /// Whether the group needs a checkpoint: it cannot be restored, its chain is expiring, or it has changed
+    /// and the last checkpoint is old or the log since then is long.
     fn is_due(&self, group: &Group, now: u64) -> bool {
         let (known, (checkpoint_ms, root_ms)) = (group.progress, group.root);
         if !known.is_restorable()
@@ -40,7 +49,8 @@ impl Ledger {
         let logged = known.log_bytes.saturating_sub(known.checkpoint_log_bytes);
         let is_long = CHECKPOINT_PAUSE_MS <= age && LOG_BYTES_MIN.max(state_bytes) <= logged;
         let is_old = interval_ms <= age || known.checkpoint_ms < wanted_ms;
-        // A group that a resize fills is restored from its log, until that gets old. An eventual one has no log to ship.
+        // A group that a resize is still filling can be restored from its log, so it gets no checkpoint until
+        // that log is old. An eventual group has no log, and always needs one.
         let is_worth_it =
             group.facts.is_owner || group.facts.is_eventual || self.is_expiring(group.seen_ms, now);
         is_worth_it && self.has_changed(group) && (is_old || is_long)
@@ -92,6 +102,7 @@ impl Ledger {
         self.groups.entry(id).and_modify(|group| group.retry_ms = now + TAKEOVER_MS);
     }
 
+    /// Records that the checkpoints of unchanged eventual groups are still current at `now`.
     pub(super) fn note_unchanged_states(&mut self, now: u64) {
         let is_unchanged = |group: &Group| group.facts.is_eventual && !self.has_changed(group);
         let unchanged =

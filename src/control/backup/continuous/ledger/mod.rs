@@ -1,9 +1,13 @@
-//! [`Ledger`]: tracks how far each group is shipped, and decides what this node does next. It does no I/O and reads no clock.
+//! [`Ledger`]: tracks how far each group is shipped to the continuous backup, and decides what this node does next. It does no I/O and reads no clock.
 //!
 //! All members of a group keep its unshipped entries, and report their progress to every node once a second
 //! (`report`). The member with the highest *rank*, its fitness to ship, does the shipping (`rows`,
 //! `checkpoints`). Two members may briefly both do so. That only costs space, because committed entries are
 //! the same everywhere.
+//!
+//! The *plan* holds the backup's settings. A *gap* is a time span that cannot be restored. A *read barrier*
+//! is a linearizable read, which shows that an idle group has no newer writes. *Eventual* groups are
+//! eventually consistent, and ship only checkpoints.
 
 mod checkpoints;
 mod progress;
@@ -39,8 +43,8 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    /// The last slot that the replica can have acknowledged. Each entry up to this slot is already recorded,
-    /// or never will be.
+    /// The last slot that the replica can have acknowledged. Each entry up to this slot has already been
+    /// added to `entries`, or never will be.
     fn last(&self) -> u64 {
         self.applied.get().max(self.entries.newest().0)
     }
@@ -52,6 +56,7 @@ pub(super) struct Active {
     /// The members. During a move, these are both the old and the new ones.
     pub members: NodeSet,
     pub witnesses: NodeSet,
+    /// Whether the group is changing its members or its protocol.
     pub is_moving: bool,
     pub is_eventual: bool,
     /// Whether the group serves keys. Otherwise a resize is filling it, or has replaced it.
@@ -97,16 +102,18 @@ struct Group {
     /// When the last read barrier began. `confirmed_ms` is when the last successful one began.
     barrier_ms: u64,
     confirmed_ms: SharedCounter,
-    /// The time of a checkpoint, and of the full checkpoint that begins its chain.
+    /// The time of the newest known checkpoint, and of the full checkpoint that it builds on.
     root: (u64, u64),
-    /// The time of the oldest checkpoint of this plan that the destination had while `progress` named none; 0
-    /// for none.
+    /// If `progress` names no checkpoint but the destination has some of this plan, the time of the oldest.
+    /// Otherwise 0.
     unrecorded_ms: u64,
     /// When a checkpoint may be tried again.
     retry_ms: u64,
 }
 
 impl Group {
+    /// Whether the replica can ship the log without leaving a hole: it has the next entry, or nothing is left
+    /// to ship.
     fn can_continue(&self, replica: &Replica) -> bool {
         let slot = self.progress.slot;
         self.facts.is_eventual || replica.last() <= slot || replica.entries.has(slot + 1)
@@ -151,11 +158,13 @@ pub(super) struct Ledger {
     pub plan: Plan,
     begun_ms: u64,
     groups: SortedMap<u32, Group>,
+    /// The last report of each node that has reported within `TAKEOVER_MS`.
     heard: SortedMap<NodeId, LastReport>,
+    /// Which log objects the nodes have written.
     pub stretches: stretches::Stretches,
     /// `groups` has every group that was created by this time.
     catalog_ms: u64,
-    /// The last value of `restorable_ms`.
+    /// The last value of `restorable_ms`, which stays valid unless it falls into a gap.
     claimed_ms: Option<u64>,
     /// Whether this node cannot use the destination.
     pub is_failing: bool,
@@ -171,7 +180,8 @@ pub(super) struct Ledger {
     pub gaps: Vec<[u64; 2]>,
     /// The gaps that this node has found and not yet announced.
     pub new_gaps: Vec<[u64; 2]>,
-    /// The groups after which the next report and the next object begin.
+    /// The groups after which the next report and the next log object begin. The groups rotate, because not
+    /// all may fit.
     report_turn: u32,
     object_turn: u32,
 }
@@ -289,6 +299,7 @@ impl Ledger {
         live.map(|(id, group)| (*id, (group.progress, self.is_best(*id, group, now)))).collect()
     }
 
+    /// All groups in rotation, beginning with the one after `after`.
     fn in_turn(&self, after: u32) -> impl Iterator<Item = (&u32, &Group)> {
         self.groups.range(after + 1..).chain(self.groups.range(..=after))
     }
@@ -301,7 +312,8 @@ impl Ledger {
         }
     }
 
-    /// Updates a group's progress after this node has written an object.
+    /// Applies `change` to a group's progress after this node has written an object. If the group can be
+    /// restored again after a hole in its log, this also records the gap.
     fn update(&mut self, now: u64, id: u32, change: impl FnOnce(&mut Progress)) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let (before, mut end_ms) = (group.progress, group.covered_ms());
@@ -316,11 +328,12 @@ impl Ledger {
         };
         let had_lost_entries = before.checkpoint_slot < before.lost_slot;
         if had_lost_entries {
-            // The comparison with the destination has opened the last gap.
+            // The loss was recorded as the newest gap when it was found. Continue from the end of that gap.
             end_ms = self.gaps.last().map_or(end_ms, |[_, to]| end_ms.min(*to));
         }
         if end_ms == 0 && before.checkpoint_ms == 0 {
-            // All nodes may have crashed before they saved their progress.
+            // No progress is recorded, perhaps because all nodes crashed before they saved it. Begin the gap
+            // at the oldest checkpoint that the destination has.
             end_ms = group.unrecorded_ms;
         }
         let was_broken = had_lost_entries || progress.covered_slot < progress.hole;
@@ -350,6 +363,7 @@ impl Ledger {
         self.restorable_until(self.catalog_ms)
     }
 
+    /// The newest time up to `limit_ms` that all groups cover and that is in no gap.
     fn restorable_until(&self, limit_ms: u64) -> Option<u64> {
         if self.damaged_group().is_some() {
             return None;

@@ -1,4 +1,4 @@
-//! [`Progress`]: how much of one group the destination has. The nodes merge each other's records, so every field only moves forward.
+//! [`Progress`]: how much of one group the destination of the continuous backup has. The nodes merge each other's records, so every field only moves forward.
 
 /// The value of `through_ms` for a dropped group whose last entries are shipped.
 pub(super) const FOREVER_MS: u64 = 1 << 61;
@@ -80,7 +80,7 @@ impl Progress {
         let checkpoint = if order(self) < order(&other) { other } else { *self };
         *self = Progress {
             slot: newer.slot,
-            // Another member may have shipped the entries that one had to skip.
+            // A hole closes if another member has shipped the entries that were skipped.
             hole: if newer.hole <= older.slot { older.hole.min(newer.hole) } else { newer.hole },
             through_ms: older.through_ms.max(newer.through_ms),
             log_bytes: older.log_bytes.max(newer.log_bytes),

@@ -5,7 +5,10 @@
 //!          · END · sent u64 · begun u64 · is leaving u8 · (`Progress::more_fields`)... · (node u8 · first u64 · last u64 · count u64)...
 //! ```
 //!
-//! Release 0.3.0 stops reading at `END`, and writes nothing from there on.
+//! `since` is the start of the backup, and `begun` that of the sender's ledger. The gaps are time spans that
+//! cannot be restored. `rank` is the sender's fitness to ship the group. The last list has *stretches*, runs
+//! of log objects from one node. Everything from `END` on is optional, because release 0.3.0 did not write
+//! it.
 
 use super::{GAPS_MAX, Group, LastReport, Ledger, Peer, Progress, Stretch, add_gap};
 use bytes::{Buf, BufMut};

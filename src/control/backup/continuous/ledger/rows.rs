@@ -1,10 +1,13 @@
-//! Decides what goes into the next log object, and up to which time that is complete. An object has one *row*
-//! per group.
+//! Decides what goes into the next log object of the continuous backup, and up to which time that is
+//! complete. An object has one *row* per group.
 //!
 //! Entries carry their times. For a group without new entries, a row must show that none was acknowledged
 //! elsewhere. A *read barrier*, which is a linearizable read, shows that, but it wakes an idle group. So
 //! while all members report, their applied slots are used instead. A member that restarts may have
 //! acknowledged more than it reports, so its reports count only after a barrier.
+//!
+//! A *flush* is a request to ship all writes up to `flush_ms` at once. A node is *leaving* while it shuts
+//! down or the backup ends.
 
 use super::{FOREVER_MS, Group, Ledger, Progress, Replica, TAKEOVER_MS};
 use crate::backup::continuous::objects::Row;
@@ -60,7 +63,8 @@ impl Ledger {
         }
         let is_ahead = group.peers.values().all(|peer| peer.applied <= last);
         let left_ms = self.leaving_ms.filter(|time| is_ahead && self.has_last_reports(group, *time));
-        // A replica that joins or leaves may pass its barrier on to others, so their reports must agree.
+        // While the members change, a replica that joins or leaves may forward its barrier to others. So the
+        // barrier counts only up to the time at which they have reported no later entry.
         let agreed = group.peers.values().filter(|_| group.facts.is_moving);
         let agreed = agreed.map(|peer| if peer.applied <= last { peer.sent_ms } else { 0 });
         let confirmed_ms =
@@ -111,6 +115,8 @@ impl Ledger {
         is_chosen && (has_waited || group.can_continue(replica))
     }
 
+    /// Builds the group's next row, with about `space` bytes of entries at most, and computes the time up to
+    /// which it is complete.
     fn row(
         &self,
         (id, group): (u32, &Group),
@@ -187,7 +193,7 @@ impl Ledger {
         now < self.flush_ms + FLUSH_MS_MAX && self.restorable_ms() < Some(self.flush_ms)
     }
 
-    /// While this node is leaving: whether another round would complete a group, now or once a leaving peer
+    /// While this node is leaving: whether another upload would complete a group, now or once a leaving peer
     /// has shipped its entries.
     pub fn has_more_to_close(&self, now: u64) -> bool {
         let is_leaving = |node: &NodeId| self.heard.get(node).is_some_and(|heard| heard.is_leaving);

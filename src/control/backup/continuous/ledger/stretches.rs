@@ -1,8 +1,8 @@
-//! [`Stretches`]: a compact record of which log objects the nodes have written, small enough to exchange and to save. A *stretch* is a run of objects from one node.
+//! [`Stretches`]: a compact record of which log objects the nodes have written to the continuous backup, small enough to exchange and to save. A *stretch* is a run of objects from one node.
 
 use quorate_core::base::{NodeId, SortedMap};
 
-/// Enough for a year of one node. Beyond it, the oldest part of the log is not compared.
+/// Enough for a year of one node. Beyond it, the oldest part of the log is not checked for lost objects.
 const STRETCHES_MAX: usize = 1 << 15;
 
 /// A node has written exactly `count` objects from `first_ms` to `last_ms`.

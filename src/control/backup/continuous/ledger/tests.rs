@@ -1,4 +1,5 @@
-//! Three ledgers ship one group under crashes, lost reports and outages. The timeline must have what they claim.
+//! Tests in which three ledgers ship one group under crashes, lost reports and outages. Every time that a
+//! ledger claims to be restorable must be so according to the `Timeline` of the shipped objects.
 
 use super::super::Timeline;
 use super::super::objects::{Checkpoint, Row};

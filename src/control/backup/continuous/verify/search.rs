@@ -1,4 +1,7 @@
-//! [`Search`]: finds a command in the entries of a log, even inside transactions and other wrappers. Only a replay shows what a script calls, so for scripts it notes the slots that `control::offline::continuous::search_scripts` must replay.
+//! [`Search`]: finds a command in the log of a continuous backup, even inside transactions and other wrappers. Only a replay shows what a script calls, so for scripts it notes the slots that `control::offline::continuous::search_scripts` must replay.
+//!
+//! A *row* holds the entries of one group in one log object. An *upload* is a long command that arrives in
+//! chunks over several entries.
 
 use super::super::objects::Row;
 use super::{Failure, Found, Kind, Verified, failure};
@@ -26,12 +29,15 @@ type Upload = (u64, Vec<Vec<u8>>);
 #[derive(Debug)]
 pub(crate) struct Search {
     pub op: Op,
-    /// The matches, keyed by place, whether a script called the command, and position within the entry.
+    /// The first key of each match, by entry, by whether a script called the command, and by position within
+    /// the entry.
     hits: BTreeMap<(Place, bool, usize), Option<String>>,
-    /// By group, the first and last slots with a script in each row, and the time of the last.
+    /// By group, the slots to replay. Each row with scripts maps its first such slot to its last, and that
+    /// entry's time.
     pub scripts: BTreeMap<u32, BTreeMap<u64, (u64, u64)>>,
     /// The unfinished uploads, by group and id.
     uploads: BTreeMap<(u32, Vec<u8>), Upload>,
+    /// The eventually consistent groups, which have no log to search.
     eventual: BTreeSet<u32>,
 }
 
@@ -149,7 +155,8 @@ impl Search {
         }
     }
 
-    /// The steps of a program are left out, because they are not the client's commands: a `RENAME` would show as a `RESTORE`.
+    /// Searches a message of a transaction across partitions. The commands that its coordinator generates are
+    /// left out, because they are not the client's: a `RENAME` would show as a `RESTORE`.
     fn message(&mut self, seen: &mut Seen, message: Message<'_>, depth: usize) {
         match message.verb {
             Verb::Prepare | Verb::Enqueue => {

@@ -1,4 +1,6 @@
-//! The plans that change the partitions of a class, or spread its replicas.
+//! The plans that change the partitions of a class, or spread its replicas. A *resize* copies a class's keys
+//! into new groups. A *replica set* (`set`) is a run of a class's partitions that have the same members.
+//! *Queued writes* are those that a node has accepted during a network split, to run them later.
 
 use super::{Builder, Observed};
 use crate::members::balance::{choose_replacement, plan_replicas};
@@ -170,6 +172,7 @@ impl Builder<'_> {
         self.trust(Trust::Copiers(copiers))
     }
 
+    /// Makes new groups use the shards that the nodes have added, if all nodes run them.
     fn use_added_shards(&mut self) -> Result<(), Failure> {
         let added = &self.observed.added_shards;
         let Some(count) = added.values().min() else { return Ok(()) };
@@ -210,7 +213,8 @@ impl Builder<'_> {
     /// Finishes the resize in progress, or cancels it.
     pub fn end_resize(&mut self, finishes: bool) -> Result<(), Failure> {
         let Some(class) = self.catalog.resizing() else { return Ok(()) };
-        // Only the command that has begun a restore has the backup.
+        // An interrupted restore that is still copying cannot be finished, because only the command that
+        // began it has the backup.
         let lacks_keys =
             self.catalog.resize().is_some_and(|it| it.restore.is_some() && it.phase == Phase::Copying);
         let size = self.size_in_progress().filter(|_| finishes && !lacks_keys);

@@ -1,4 +1,4 @@
-//! The plan that replaces a class with a backup.
+//! Plans the restore of one class from a backup into a running cluster.
 
 use super::Builder;
 use crate::backup::class::ClassBackup;
@@ -37,6 +37,8 @@ impl Builder<'_> {
         Ok(())
     }
 
+    /// Refuses a backup that exceeds the memory quota of a partition. A class that evicts keys may exceed it
+    /// by an eighth.
     fn check_quota(&mut self, name: &str) -> Result<(), Failure> {
         let Some([bytes, share]) = self.observed.fullest_partition.filter(|[bytes, share]| share < bytes)
         else {
@@ -47,7 +49,7 @@ impl Builder<'_> {
             bytes.div_ceil(1 << 20),
             share >> 20
         );
-        // A full cache has a little more in some partitions than in others.
+        // The backup of a full cache has a little more in some partitions than in others.
         let evicts = self.catalog.named(name).is_some_and(|it| self.catalog.eviction(it) != Eviction::Never);
         if !evicts || share + share / 8 < bytes {
             return Err(Failure::usage(format!("{what}; raise it with `quorate ctl groups set-quota`")));
@@ -67,9 +69,9 @@ impl Builder<'_> {
                 && members.members.without(members.witnesses).contains(node)
         };
         for (node, capacity) in &self.observed.capacity {
-            let held: u32 =
+            let hosted_partitions: u32 =
                 self.catalog.active().filter(|set| holds(set, *node)).map(|set| set.partitions).sum();
-            let part = |bytes: u64| bytes / u64::from(backup.class.partitions) * u64::from(held);
+            let part = |bytes: u64| bytes / u64::from(backup.class.partitions) * u64::from(hosted_partitions);
             if let Some(lack) =
                 capacity.lack_for(Share { bytes: part(contents.bytes), ram_bytes: part(contents.ram_bytes) })
             {

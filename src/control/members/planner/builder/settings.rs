@@ -30,7 +30,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// The old key stays in force for the catalog until every group has the new one, so it signs all steps but the last.
+    /// Plans the replacement of the operator key. The old key stays in force for the catalog until every
+    /// group has the new one, so it signs all steps but the last.
     pub fn rotate_operator(&mut self, new: VerifyingKey) -> Result<(), Failure> {
         let catalog = &self.observed.catalog;
         if !self.has_learners()
@@ -47,7 +48,8 @@ impl Builder<'_> {
         }
         let request = Move { key: Some((OPERATOR, new)), ..stages::between(&self.nodes, None, None) };
         self.move_classes(Moves { request: Some(request), ..Moves::default() })?;
-        // The initial members of a crash-tolerant group 1 need no approval.
+        // A crash-tolerant group 1 needs an edit only if its membership is signed, which the initial one is
+        // not.
         if !self.has_learners() || (0 < self.nodes.epoch && catalog.needs_signature(catalog)) {
             self.edit(Edit::Operator(new), None)?;
         }
@@ -102,6 +104,7 @@ impl Builder<'_> {
         self.publish(self.catalog.with_policy(policy))
     }
 
+    /// Refuses to turn on zero trust unless the cluster is ready for it.
     fn check_may_distrust(&self) -> Result<(), Failure> {
         let (catalog, clients) = (&self.catalog, &self.nodes.clients);
         let why = if let Some(what) = catalog.unfinished().first() {

@@ -85,7 +85,8 @@ fn a_listing_that_meets_no_commit_adds_no_entry() {
     assert_eq!(cluster.entries, 0);
 }
 
-/// A forced recovery can lose a transaction in one partition.
+/// A listing checks that the groups' balances sum to zero, which shows that it has seen no half of a
+/// transaction. A forced recovery can lose a transaction in one partition, and the sum then stays off.
 #[test]
 fn a_lasting_imbalance_costs_a_node_only_its_first_listing() {
     let (mut cluster, [first, ..]) = with_one_document();

@@ -40,9 +40,11 @@ pub(crate) fn set(session: &mut Session, context: &mut SessionContext, mode: Rea
 }
 
 impl Session {
-    /// The mode of a command in `group`, and whether the command must go through the log. `answered` counts the connection's replies.
+    /// Returns the read mode for a command in `group`, and whether the command must go through the log. Fails
+    /// if it must wait for earlier commands. `answered` is the number of the connection's commands that are
+    /// answered.
     #[inline]
-    pub(crate) fn choose_way(
+    pub(crate) fn choose_read_path(
         &mut self,
         group: &Group,
         op: Op,

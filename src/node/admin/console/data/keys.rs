@@ -26,7 +26,8 @@ impl Key<'_> {
         self.kind.as_ref().is_some_and(|kind| kind.is("none"))
     }
 
-    /// A user who may only `GET` still sees strings.
+    /// The key's type. If the user may not query it, a string is assumed, so that a user who may only `GET`
+    /// still sees strings.
     fn kind(&self) -> &[u8] {
         self.kind.as_ref().map_or(b"string", Reply::text)
     }

@@ -1,4 +1,5 @@
-//! Determines why writes fail. Each finding names a cause and a remedy.
+//! Determines why writes fail, from the reachable voters and from the nodes' *symptoms*, the reasons for
+//! failing writes that each node sees itself. Each finding names a cause and a remedy.
 
 use super::symptoms::CANNOT_EVICT;
 use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
@@ -28,7 +29,8 @@ impl Reach {
     }
 }
 
-/// `reports` are by member id.
+/// Returns the missing quorums, and a finding for each symptom that no other finding explains. `reports` are
+/// by member id.
 pub(super) fn find(
     directory: &Directory,
     reach: &Reach,

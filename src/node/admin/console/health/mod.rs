@@ -26,7 +26,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Longer than a failed write stays in the verdict, so that an election raises no alert.
+/// How long writes must fail before the alert is raised. This is longer than a failed write stays in the
+/// verdict, so that an election raises no alert.
 const ALERT_AFTER: Duration = Duration::from_secs(15);
 
 /// The status that the members have reported about themselves.

@@ -15,7 +15,7 @@ const SYMPTOMS_MAX: usize = 16;
 const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 /// A failed write counts for at least this long, which is also the window of the console's availability.
 const FAILURE_LASTS: Duration = Duration::from_secs(5);
-/// The detail of a full class whose eviction policy has found nothing to evict.
+/// The `Symptom::detail` of a full class whose eviction policy has found nothing to evict.
 pub(super) const CANNOT_EVICT: &str = "cannot evict";
 
 pub(in crate::admin::console) fn of_node(status: &Status, directory: &Directory) -> NodeHealth {
@@ -76,6 +76,8 @@ fn of_replicas(memory: &mut Memory, directory: &Directory, now: Instant) -> Vec<
     symptoms
 }
 
+/// The symptoms that follow from recently failed writes of this node's clients. `memory` records when each
+/// count of failures last rose.
 fn of_clients(
     memory: &mut Memory,
     groups: &Groups,

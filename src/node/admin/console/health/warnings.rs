@@ -17,7 +17,7 @@ use quorate_store::commands::system::audit::{Register, Request};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A stalled store must not hold up the verdict that reports it.
+/// How long to wait for the state of healing. A stalled store must not hold up the verdict that reports it.
 const HEALING_WAIT: Duration = Duration::from_millis(500);
 
 pub(super) async fn find(
@@ -45,7 +45,8 @@ pub(super) async fn find(
     warnings
 }
 
-/// Only the evidence that this node holds counts, because a Byzantine peer could claim any.
+/// Warns of safety violations and of proven Byzantine nodes. Only the proofs that this node holds count,
+/// because a Byzantine peer could claim any.
 fn of_safety(status: &Status, directory: &Directory, members: &[MemberView]) -> Vec<String> {
     let current = directory.membership().latest();
     let proven = redundancy::proven_faulty(status, directory);

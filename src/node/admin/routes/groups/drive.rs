@@ -27,7 +27,8 @@ const CALL_GRACE: Duration = Duration::from_secs(10);
 pub(super) async fn run(access: &GroupAccess, procedure: Procedure) -> Result<Outcome, Response> {
     let known = access.directory.latest().catalog.clone();
     let outcome = drive(access, procedure).await?;
-    // A Byzantine-tolerant group 1 has checked the signature with the key in force then, which may have been replaced since.
+    // Trust the catalog of a Byzantine-tolerant group 1. The group has checked its signature with the key in
+    // force at that time, which may have been replaced since.
     let is_trusted = known.default_class().protocol.capabilities().is_byzantine();
     let offered = access.directory.offer(Catalog::clone(&outcome.catalog));
     if !is_trusted {
@@ -37,7 +38,8 @@ pub(super) async fn run(access: &GroupAccess, procedure: Procedure) -> Result<Ou
     Ok(outcome)
 }
 
-/// Commits this node's catalog if it begins a signed move and group 1 lacks it. The operator's command may have died in between.
+/// Commits this node's catalog in group 1, if that catalog begins a signed move of replicas and is one
+/// version ahead of group 1's. The operator's command may have died after handing it out.
 pub(super) async fn commit_signed_move(access: &GroupAccess) -> Result<(), Response> {
     let known = access.directory.latest().catalog.clone();
     if known.has_signed_move() {
@@ -106,7 +108,8 @@ pub(super) async fn hand_out_policy(
 /// Checks a reported catalog against the known one. A faulty leader of a crash-tolerant group 1 can report
 /// any catalog, and the operator must not be tricked into signing its successor.
 fn verify(access: &GroupAccess, known: &Catalog, reported: &Catalog) -> Result<(), Response> {
-    // A version that was signed and never committed can put this node ahead by one.
+    // One version behind is allowed, because this node may hold a version that was signed and never
+    // committed.
     let is_far_behind = reported.version.saturating_add(1) < known.version;
     // With such a catalog, the operator could be tricked into aborting the creation of a class that already
     // holds data.

@@ -40,6 +40,7 @@ struct Row<'a> {
     leader: Option<u64>,
     partition: u32,
     partitions: u32,
+    /// The first and the last hash slot of the partition.
     slots: [u16; 2],
     shard: u8,
     state: &'static str,

@@ -53,7 +53,8 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
     answer.unwrap_or_else(|refusal| refusal)
 }
 
-/// Refuses a reconfiguration of group 1 in `request` that would strand other groups. They learn of changes only from the catalog.
+/// Refuses a reconfiguration of group 1 in `request` that would leave other groups with a removed node or an
+/// outdated key. Those groups learn of changes only from the catalog.
 pub(in crate::admin) fn check_members(context: &Context, request: &Request) -> Result<(), Response> {
     let reconfig =
         Signed::decode(&request.body).and_then(|batch| ReconfigRequest::decode(batch.body.bytes()));
@@ -128,7 +129,8 @@ fn cluster(access: &GroupAccess) -> Cluster {
     }
 }
 
-/// Returns the members of group 1. The caller must have seen the catalog at `version` before.
+/// Returns the members of group 1. The caller must have read the catalog at `version` first, so that the
+/// members are at least as new.
 fn nodes(access: &GroupAccess, version: u64) -> Nodes {
     let membership = &access.directory.membership().latest().membership;
     let ids = membership.nodes().iter().map(|position| membership.id_at(position)).collect();

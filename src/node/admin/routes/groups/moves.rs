@@ -1,4 +1,5 @@
-//! `POST /catalog/move`: advances the membership changes of a bounded list of groups by one round.
+//! `POST /catalog/move`: takes the next step of the membership change of each listed group, and reports which
+//! groups have reached their target members.
 
 use super::{Answer, error};
 use quorate_core::base::hex::{from_hex, to_hex};
@@ -14,7 +15,8 @@ use quorate_runtime::http::message::Response;
 use serde::Deserialize;
 use serde_json::json;
 
-/// Bounds the work of one turn of a replica agent, which verifies a signature for each group.
+/// The most groups in a request. It bounds the work of one turn of a replica agent, which verifies a
+/// signature for each group.
 const GROUPS_MAX: usize = 256;
 
 #[derive(Deserialize)]

@@ -90,6 +90,7 @@ struct Pump {
     access: GroupAccess,
     group: Arc<Group>,
     resize: Resize,
+    /// The most pieces in flight.
     window: usize,
 }
 
@@ -108,6 +109,7 @@ impl Pump {
         }
     }
 
+    /// Fails if the copy must stop, because the resize has ended or the replica is being repaired.
     fn check(&self) -> Result<(), String> {
         match self.access.directory.latest().catalog.resize() {
             _ if self.group.status.repairing.get() != 0 => Err("its replica differs from the others".into()),
@@ -116,6 +118,8 @@ impl Pump {
         }
     }
 
+    /// Forwards the pieces that the store produces, first of all keys and then in rounds of the newer writes,
+    /// until the old group is frozen and everything is copied.
     async fn copy(&self) -> Result<(), String> {
         let (directory, marker) = (&self.access.directory, Marker(env::random_bytes()));
         let order = CopyOrder {
@@ -124,19 +128,19 @@ impl Pump {
             stream: u64::from_le_bytes(*marker.0.first_chunk().expect("it has 32 bytes")),
             piece_bytes: piece_bytes(directory),
         };
-        // The copy starts at a marker in the log, which ensures that the replica is past the freeze of any
-        // earlier attempt.
+        // The copy starts when a *marker*, a command with a random key, is applied. That ensures that the
+        // replica has applied the freeze of any earlier attempt.
         let steps = self.group.store.captures.arm_copy(marker.hash(), order);
         let call = Call { group: self.group.id, batch: marker.batch(), is_write: true };
         send(self.access.caller.clone(), call, CALL_WAIT)
             .await
             .map_err(|_| "it has no leader or no quorum")?;
-        let (mut calls, mut round_began, mut heard) = (Vec::new(), env::now(), env::now());
+        let (mut calls, mut round_began, mut progressed_at) = (Vec::new(), env::now(), env::now());
         loop {
             self.check()?;
             let step = match steps.try_next() {
                 Ok(step) => step,
-                Err(TryRecvError::Empty) if env::since(heard) < STALL_MAX => {
+                Err(TryRecvError::Empty) if env::since(progressed_at) < STALL_MAX => {
                     env::sleep(POLL_PAUSE).await;
                     continue;
                 }
@@ -164,16 +168,16 @@ impl Pump {
                     env::sleep(POLL_PAUSE).await;
                 }
             }
-            heard = env::now();
+            progressed_at = env::now();
         }
     }
 
     /// Sends pieces until their groups have applied them.
     async fn deliver(&self, calls: &mut Vec<Call>) -> Result<(), String> {
-        let begun = env::now();
+        let started = env::now();
         while let Some(first) = calls.first() {
             self.check()?;
-            if STALL_MAX <= env::since(begun) {
+            if STALL_MAX <= env::since(started) {
                 return Err(format!("the new group {} takes no writes", first.group));
             }
             let replies = env::join_all(

@@ -1,5 +1,6 @@
 //! One node's share of replacing a class with a backup. The phases are those of a resize, and `resize` serves
-//! their other steps.
+//! their other steps. A restore is *frozen* when its new groups are full and the old ones take no more
+//! writes.
 //!
 //! | `POST` | body | answer |
 //! |---|---|---|

@@ -1,8 +1,8 @@
 //! `GET /catalog/sizes?group=ID&partitions=N&from=BUCKET`: how many bytes of a group's keys each of N
 //! partitions would get.
 //!
-//! The answer covers the buckets that the node could add up in a second. Unless `next` is 0, the caller
-//! continues from that bucket.
+//! The answer covers as many buckets of the store's hash table as the node could add up in a second. Unless
+//! `next` is 0, the caller continues from that bucket.
 
 use super::drive::send;
 use super::{Answer, error};

@@ -1,4 +1,8 @@
-//! The steps of a change that `quorate ctl groups` drives. Each answer holds the newest committed catalog that the step saw.
+//! The routes for the single steps with which `quorate ctl groups` changes the catalog. Each answer holds the
+//! newest committed catalog that the step saw.
+//!
+//! A new class takes its prefix from a *parent* class. To *fence* the prefix is to make the parent refuse its
+//! keys, and to *scan* is to look for such keys there.
 
 use super::drive;
 use super::{Answer, error};
@@ -86,7 +90,8 @@ pub(super) async fn prepare(access: &GroupAccess, body: &[u8]) -> Answer {
 pub(super) async fn publish(access: &GroupAccess, body: &[u8]) -> Answer {
     let next = decode(body)?;
     super::check_may_change(access)?;
-    // A crash-tolerant group 1 commits any next version. One that the nodes reject would block all later changes.
+    // Check the version here, because a crash-tolerant group 1 commits any next version. One that the nodes
+    // reject would block all later changes.
     let current = drive::run(access, Procedure::read(super::genesis(access))).await?.catalog;
     if current.version.checked_add(1) != Some(next.version) {
         return Ok(Response::json(200, &describe(&current)));

@@ -1,4 +1,5 @@
-//! Tests of one eventual group under frequent faults.
+//! Tests of one eventually consistent group under frequent faults. Its replicas merge each other's *updates*
+//! as they arrive, and fetch what they have missed in a *repair*.
 
 #[cfg(test)]
 mod tests;
@@ -82,7 +83,7 @@ fn rebuild(seed: u64) -> usize {
     count
 }
 
-/// The runs for the test gate. They detect each canary of the eventual class.
+/// The runs of the regular test suite. They detect each canary (injected bug) of the eventual class.
 pub fn runs() {
     let outcomes: Vec<Outcome> = (0..12).map(run).collect();
     assert!(outcomes.iter().any(|outcome| 0 < outcome.repairs && 0 < outcome.updates), "{outcomes:?}");

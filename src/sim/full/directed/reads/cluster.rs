@@ -18,13 +18,15 @@ const LOAD_EVERY: u64 = 10;
 
 pub(super) struct Cluster {
     pub world: World,
+    /// In each round, every node gets one read in each of these modes.
     pub modes: Vec<ReadMode>,
+    /// Whether every node that believes it leads gets a write in each round.
     pub writes: bool,
 }
 
 impl Cluster {
     pub fn new(protocol: ProtocolName, size: usize, seed: u64, may_quiesce: bool) -> Cluster {
-        // Only a group among several quiesces.
+        // A group stops its timers when idle (quiesces) only if the node has several groups.
         let other = may_quiesce.then(|| Definition::new("idle", protocol.kind(), "idle:"));
         let mut swarm = crate::full::directed::swarm(size, other.into_iter().collect());
         (swarm.protocol, swarm.delay_us, swarm.raft.snapshot_threshold) = (protocol, 2000, 10_000);

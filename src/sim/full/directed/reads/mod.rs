@@ -1,5 +1,6 @@
-//! Scenarios for the read modes, under clock drift. Every read is checked: linearizable and lease reads for linearizability, and bounded
-//! reads for their staleness bound. Each public scenario finds one canary.
+//! Scenarios for the read modes, under clock drift. Every read is checked: linearizable and lease reads for
+//! linearizability, and bounded reads for their staleness bound. Each public scenario detects one canary (an
+//! injected bug).
 
 mod cluster;
 mod expiry;
@@ -14,6 +15,7 @@ use quorate_core::base::{GROUP_ONE, ReadMode};
 use quorate_core::wire::{Message, raft};
 use std::time::Duration;
 
+/// The index of lease reads in the arrays of `Answers`. `BOUNDED` is that of bounded reads.
 const LEASE: usize = 1;
 const BOUNDED: usize = 2;
 

@@ -27,9 +27,11 @@ const RECOVERY_MAX: u64 = 30;
 pub(super) struct Cluster {
     pub world: World,
     pub has_load: bool,
+    /// The number of rounds of load so far, which selects the next node.
     turn: usize,
 }
 
+/// The Raft group of a region's own keys.
 pub(super) fn regional(region: usize) -> GroupId {
     GroupId(GLOBAL.0 + 1 + region as u32)
 }
@@ -154,8 +156,9 @@ impl Cluster {
             world.checks.are_equal(&world.nodes, &[node], |_, _| false)
                 && (world.regions.byzantine.is_some() || !world.is_awake(node, GLOBAL))
         });
-        // A slot takes up to six regional entries. PBFT keeps 16 snapshots' worth of log for a lagging peer,
-        // and a Byzantine region may lag forever. It keeps two more until they are stable.
+        // A global slot takes up to six entries of the regional log. PBFT keeps 16 snapshots' worth of log
+        // for a lagging peer, and a Byzantine region may lag forever. PBFT also keeps two more snapshots
+        // until they are stable.
         let snapshots = if self.world.regions.byzantine.is_some() { 16 + 2 } else { 4 };
         for node in self.correct() {
             let raft = self.world.hierarchical(node).expect("it runs").region();

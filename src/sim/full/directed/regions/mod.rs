@@ -1,5 +1,9 @@
 //! Scenarios for hierarchical consensus under faults of nodes and of whole regions.
 //!
+//! Each region runs Raft among its nodes. Its leader, the *representative*, acts for it in the *overlay*, a
+//! PBFT group whose replicas are the regions. An *era* is the period between two protocol switches of a
+//! group.
+//!
 //! A [`Scenario`] injects faults and then heals them. Throughout, the checkers require that the keys of every
 //! group are linearizable for the clients of correct regions, that their nodes have equal states, and that no
 //! correct region contradicts itself.
@@ -62,7 +66,8 @@ pub struct Outcome {
     pub view: u64,
     /// How often a node began to represent its region.
     pub takeovers: u64,
-    /// Takeovers in which the node lacked the state at the overlay's low watermark or that of its own store.
+    /// Takeovers in which the new representative's overlay replica had executed less than its low watermark,
+    /// or less than the node's own store.
     pub takeovers_from_behind: u64,
     /// State transfers to followers.
     pub follower_transfers: u64,
@@ -79,7 +84,7 @@ pub fn run(seed: u64, scenario: Scenario) -> Result<Outcome, Violation> {
     violation::catch(|| play(seed, scenario))
 }
 
-/// The run that detects the canaries. Panics with the violation.
+/// The run that detects the canaries (injected bugs). Panics with the violation.
 pub fn leaders_change() {
     let mut cluster = Cluster::new(0, Scenario::LeaderChanges);
     cluster.run(600);
@@ -127,7 +132,8 @@ fn play(seed: u64, scenario: Scenario) -> Outcome {
 }
 
 impl Cluster {
-    /// The other regions serve all keys. A region that is cut off serves its own, and no global ones.
+    /// Stops or cuts off a region. The other regions must serve all keys. A region that is cut off must serve
+    /// its own keys, and no global ones.
     fn fail_region(&mut self, region: usize, scenario: Scenario) {
         match scenario {
             Scenario::RegionDown => self.world.stop_region(region),
@@ -164,7 +170,8 @@ impl Cluster {
         self.run(after);
     }
 
-    /// The primary's representative loses its region before it assigns a slot, or when only it knows that the assignment is committed.
+    /// Cuts the primary's representative off from its own region during a write: before it assigns a slot or,
+    /// with `is_committed`, when only it knows that the assignment is committed.
     fn depose_during_write(&mut self, is_committed: bool) {
         let region = self.primary_region();
         self.has_load = false;
@@ -243,7 +250,8 @@ impl Cluster {
         without.iter().for_each(|node| lock(&self.world.messages.ports[node]).stalls_stores = true);
         let handover =
             |cluster: &Cluster, node| cluster.world.group(node, GLOBAL).expect("it runs").handover.clone();
-        // The switch ends as if four more nodes had reported the stop slot.
+        // Let the checker accept that the switch ends as if four more nodes had reached the stop slot, the
+        // old era's last.
         (self.world.checks.era_stops, self.has_load) = (EraStops::new(4), false);
         self.advance_era();
         self.wait_until("seal", |cluster, node| {
@@ -262,8 +270,8 @@ impl Cluster {
         self.world.end_outages();
     }
 
-    /// Every node restarts from a snapshot that no core has requested, which is possible once its log is
-    /// stopped.
+    /// Begins a protocol switch, which stops the log, and restarts each node as soon as it has saved its
+    /// final state. That snapshot, unlike the usual ones, need not be at a checkpoint.
     fn restart_from_stopped_states(&mut self) {
         self.await_service(|_| true);
         self.advance_era();

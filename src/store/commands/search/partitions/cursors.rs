@@ -55,7 +55,7 @@ impl Scatter<'_> {
             // The word `WITHCURSOR` may have been a name, as in `LOAD 1 withcursor`, so try a plain
             // aggregation.
             Err(Stop::Reply(refusal)) => {
-                self.aggregate_instead(&Vec::from_iter(command.args().skip(1)), refusal).await
+                self.retry_aggregation(&Vec::from_iter(command.args().skip(1)), refusal).await
             }
             Err(stop) => Err(stop),
         }
@@ -94,6 +94,7 @@ impl Scatter<'_> {
         }
     }
 
+    /// Reads further matches into the cursor, unless it already has a page of rows or the search is complete.
     async fn refill(&mut self, cursor: &mut Cursor) -> Result<(), Stop> {
         let Some(position) = cursor.position.as_ref().filter(|_| cursor.rows.len() < cursor.count) else {
             return Ok(());
@@ -112,6 +113,7 @@ impl Scatter<'_> {
         Ok(())
     }
 
+    /// Builds the reply with the cursor's next page, and stores the cursor again unless it has ended.
     fn page(&mut self, mut cursor: Cursor) -> Result<Bytes, Stop> {
         let (rows, mut bytes) =
             (Vec::from_iter(cursor.rows.drain(..cursor.count.min(cursor.rows.len()))), Vec::new());

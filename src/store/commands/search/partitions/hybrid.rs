@@ -22,22 +22,31 @@ use quorate_resp::reply::{Version, Writer};
 const TEXT: usize = 0;
 const VECTOR: usize = 1;
 const COMBINED: usize = 2;
+/// The name of the parameter that carries a vector which the client has given directly.
 const INLINE_VECTOR: &[u8] = b"$__vector";
 
+/// The parsed arguments of `FT.HYBRID`.
 #[derive(Default)]
 struct Hybrid<'a> {
+    /// The query of the `SEARCH` clause.
     text: &'a [u8],
+    /// The vector field of the `VSIM` clause, and the parameter that holds the query vector.
     field: &'a [u8],
     parameter: &'a [u8],
     filter: Option<&'a [u8]>,
     neighbours: usize,
+    /// `EF_RUNTIME`.
     breadth: Option<usize>,
     radius: Option<f64>,
     /// Whether fusion adds up weighted scores instead of reciprocal ranks.
     is_linear: bool,
+    /// `ALPHA` and `BETA`, for linear fusion.
     weights: [f64; 2],
+    /// The constant that reciprocal rank fusion adds to each rank.
     constant: f64,
+    /// The number of best matches that are taken from each search.
     window: usize,
+    /// The names of the text score, the vector score and the combined score.
     names: [&'a [u8]; 3],
     /// The options and steps of both aggregations.
     shared: Vec<&'a [u8]>,
@@ -101,6 +110,7 @@ impl<'a> Hybrid<'a> {
         Ok(it)
     }
 
+    /// Applies the name-value pairs of a clause, which is `VECTOR` or `COMBINED`.
     fn set(&mut self, clause: usize, words: &[&'a [u8]]) -> Parsed<()> {
         for pair in words.chunks(2) {
             let &[name, value] = pair else {
@@ -180,6 +190,8 @@ impl<'a> Hybrid<'a> {
             .concat()
     }
 
+    /// Makes `scatter` run `query` as an aggregation that takes only the best matches. `kind` says whether
+    /// they are the best by text or by vector.
     fn set_query(&self, scatter: &mut Scatter<'_>, query: &[u8], kind: &[u8]) {
         let window = self.window.to_string();
         scatter.aggregate(

@@ -44,6 +44,7 @@ pub(super) struct Results {
 pub(super) struct Match {
     pub document: Document,
     pub rank: Rank,
+    /// The match's score, or the values that an aggregation's steps read.
     pub cells: Vec<Cell>,
 }
 
@@ -55,6 +56,7 @@ pub(super) struct Matches {
 }
 
 impl Matches {
+    /// Merges the partitions' encoded matches, and keeps the best.
     pub fn of(command: &Command<'_>, schema: &Schema, answers: &[(GroupId, Bytes)]) -> Parsed<Matches> {
         // Parse at a fixed feature level. The partitions have accepted the command, and from level 4 on no
         // level changes the meaning of a command that an earlier one accepts.
@@ -100,6 +102,7 @@ impl Matches {
 }
 
 impl Results {
+    /// Selects the requested page of the matches, or runs the aggregation's steps on them.
     pub fn of(Matches { request, total, mut best }: Matches) -> Parsed<Results> {
         let (meter, slots) = (&Meter::default(), Vec::from_iter(0..best.len() as u32));
         let mut cells = |slot: u32| std::mem::take(&mut best[slot as usize].cells);
@@ -129,6 +132,8 @@ impl Results {
         documents.filter(|document| self.request.has_content() && document.content.is_empty()).collect()
     }
 
+    /// Writes the reply. A document that no longer matched when its content was fetched is left out, also
+    /// from the total.
     pub fn reply(self, version: Version) -> Parsed<Vec<u8>> {
         let (Results { request, total, mut rows }, mut bytes) = (self, Vec::new());
         let others = total.saturating_sub(rows.len());

@@ -42,7 +42,7 @@ pub(super) enum Question {
     Matches,
     /// The contents of those of the given keys that still match.
     Contents,
-    /// The plan of the search, from `level::CAPACITY` on.
+    /// The plan of the search, for `FT.EXPLAIN`, from `level::CAPACITY` on.
     Plan,
     /// The plan of the search and its counts, after running it.
     Profile,
@@ -60,7 +60,7 @@ impl Question {
     }
 }
 
-/// Whether an index covers keys of other partitions.
+/// Whether an index covers keys of other partitions. `share` is this partition's range of hash slots.
 pub(super) fn spans_partitions(share: Option<&Share>, schema: &Schema) -> bool {
     share.is_some_and(|share| !schema.prefixes.iter().all(|prefix| share.has_slots_of(prefix)))
 }

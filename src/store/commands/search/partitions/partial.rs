@@ -1,4 +1,4 @@
-//! [`Partial`]: computes one partition's answer to a search that spans partitions (see `Question`).
+//! [`Partial`]: computes one partition's answer to a search that spans partitions. The coordinator, which runs on the client's node, sends a `Question` to each partition and merges the answers. A match's *content* is the values of its document that the reply shows.
 
 use super::Question;
 use super::codec::{self, CORPUS, MATCHES, put};
@@ -93,9 +93,9 @@ impl Partial {
         let (evaluator, index) = (context.evaluator, context.evaluator.index);
         let search = || Progress::finish(progress, evaluator, request, is_exact);
         match self {
-            Partial::Census(begun, level) => {
-                let begun = begun.filter(|census| !is_exact || census.version == index.version);
-                let mut census = begun.unwrap_or_else(|| Census::begin(index, &request.query, level));
+            Partial::Census(in_progress, level) => {
+                let in_progress = in_progress.filter(|census| !is_exact || census.version == index.version);
+                let mut census = in_progress.unwrap_or_else(|| Census::begin(index, &request.query, level));
                 census.step(index, &mut Budget::unlimited());
                 Ok([&[CORPUS][..], &census.corpus.encode_for(&census.corpus)].concat())
             }
@@ -141,6 +141,8 @@ fn content(context: Context<'_>, request: &Request, slot: u32) -> Parsed<Vec<u8>
     }))
 }
 
+/// Encodes the answer with this partition's best matches, in the format of `codec`. The first matches include
+/// their contents.
 fn matches(context: Context<'_>, request: &Request, (total, mut hits): (usize, Vec<Hit>)) -> Parsed<Vec<u8>> {
     let (mut out, mut loaded) = ([&[MATCHES][..], &(total as u64).to_le_bytes()].concat(), 0);
     // Send no rows for an aggregation with too many matches, because the total is enough to refuse it.
@@ -181,6 +183,8 @@ fn matches(context: Context<'_>, request: &Request, (total, mut hits): (usize, V
     Ok(out)
 }
 
+/// Encodes the contents of these keys, in order, until the size limit. A key that no longer matches gets an
+/// empty content.
 fn contents(context: Context<'_>, request: &Request, keys: &[u8]) -> Parsed<Vec<u8>> {
     let mut out = Vec::new();
     for key in codec::fields(keys) {

@@ -33,11 +33,13 @@ use quorate_resp::reply::{Version, Writer};
 use quorate_resp::{Op, read};
 use std::collections::VecDeque;
 
+/// How often a question is asked before differing definitions fail the command.
 const ATTEMPTS_MAX: usize = 3;
 /// The most bytes of keys whose contents are requested at once.
 const KEYS_BYTES_MAX: usize = 128 * KIB;
 const CHANGING: &str = "TRYAGAIN the index is being created or dropped; try again";
 
+/// One encoded command for each of some groups.
 type Round = Vec<(GroupId, Vec<u8>)>;
 type Answers = Vec<(GroupId, Bytes)>;
 
@@ -63,6 +65,7 @@ impl From<CommandError> for Stop {
     }
 }
 
+/// The reply of a partition, unless it is an error or the request has failed.
 fn succeeded(result: Result<Bytes, Failure>) -> Result<Bytes, Stop> {
     match result.map_err(Stop::Failed)? {
         error if error.starts_with(b"-") => Err(Stop::Reply(error)),
@@ -70,6 +73,7 @@ fn succeeded(result: Result<Bytes, Failure>) -> Result<Bytes, Stop> {
     }
 }
 
+/// Runs `work`, and turns a panic in it into an error reply.
 fn contained<T>(work: impl FnOnce() -> Result<T, CommandError>) -> Result<T, Stop> {
     Ok(contain(work).unwrap_or_else(|| Err(error(INTERNAL_ERROR)))?)
 }
@@ -91,7 +95,8 @@ fn arguments(definition: &[u8]) -> Vec<&[u8]> {
 #[derive(Clone, Copy)]
 struct Recipient {
     group: GroupId,
-    /// It has another definition of that name. Dropping that index would drop its aliases.
+    /// Whether it has another definition of that name. That one is then altered, because dropping it would
+    /// drop its aliases.
     has_index: bool,
 }
 
@@ -112,9 +117,11 @@ fn lacks_level_3_option(result: &Result<Bytes, Failure>) -> bool {
     result.as_ref().is_ok_and(|reply| reply.starts_with(refusal.as_bytes()))
 }
 
+/// The state of one command across partitions.
 pub(super) struct Scatter<'a> {
     pub partitions: &'a mut dyn Partitions,
     class: &'a Class,
+    /// The encoded `SCOPE` command with the user's access rules, or nothing.
     pub scope: &'a [u8],
     /// The command that the partitions get, encoded as in a batch. `name` replaces its first argument.
     command: Vec<u8>,
@@ -127,7 +134,8 @@ pub(super) struct Scatter<'a> {
     corpora: SortedMap<GroupId, Vec<u8>>,
 }
 
-/// See [`quorate_resp::coordination::search::Scatter`].
+/// Runs an `FT.*` command over the partitions of `class`, and returns its reply. `scope` holds the user's
+/// access rules. It implements [`quorate_resp::coordination::search::Scatter`].
 pub fn scatter<'a>(
     partitions: &'a mut dyn Partitions,
     class: &'a Class,
@@ -202,6 +210,7 @@ impl Scatter<'_> {
         [self.scope, &frame(op as u8, self.command().flags & FLAGS_CONNECTION, &args)].concat()
     }
 
+    /// Builds the request that asks `group` a question. `keys` is for `Question::Contents`.
     fn question(&self, group: GroupId, question: Question, keys: &[u8]) -> (GroupId, Vec<u8>) {
         let op = if question == Question::Info { Op::FtSearch } else { self.command().op };
         (
@@ -213,6 +222,7 @@ impl Scatter<'_> {
         )
     }
 
+    /// Whether the home's definition covers keys of other partitions.
     fn is_spanning(&self) -> bool {
         schema_of(&self.definition)
             .is_some_and(|schema| spans_partitions(Share::of(self.class, self.groups[0]).as_ref(), &schema))
@@ -233,7 +243,9 @@ impl Scatter<'_> {
         succeeded(self.send(vec![(self.groups[0], command)], access).await?.remove(0))
     }
 
-    /// Gives partitions a stored definition with its rules, and returns their results. Below level 6 its arguments alone decide the rules.
+    /// Sends a stored definition to partitions, so that it keeps the rules of the feature level that created
+    /// it, and returns their results. A partition below level 6 refuses the option that names those rules,
+    /// and then gets the definition without it.
     async fn define(
         &mut self,
         recipients: &[Recipient],
@@ -284,6 +296,8 @@ impl Scatter<'_> {
         outcome.map(|()| has_changed)
     }
 
+    /// Creates the index at the home, and then aligns the other partitions. If one of them refuses it, the
+    /// index is dropped again.
     async fn create(&mut self) -> Result<Bytes, Stop> {
         let created = self.send_home(self.request(Op::FtCreate, &[]), Access::Write).await?;
         let Err(Stop::Reply(refusal)) = self.align().await else { return Ok(created) };
@@ -353,6 +367,7 @@ impl Scatter<'_> {
         self.send_home(self.request(op, &[MARKER][..index.is_some().into()]), Access::Write).await
     }
 
+    /// Runs `FT.INFO`, `FT.SEARCH` or `FT.AGGREGATE`.
     pub async fn read(&mut self) -> Result<Bytes, Stop> {
         if self.command().op == Op::FtInfo {
             return Ok(merge::info(&self.answers_to(Question::Info).await?, self.version())
@@ -360,7 +375,8 @@ impl Scatter<'_> {
                 .into());
         }
         let matches = self.matches().await?;
-        // Only partitions at level 5 accept the second attempt, and the coordinator does not know their level.
+        // An aggregation whose steps fail is retried under the rules of level 3. Only partitions at level 5
+        // accept that, but the coordinator does not know their level, so it always tries.
         let may_retry = self.command().op == Op::FtAggregate
             && !matches.request.query.is_legacy()
             && matches.total <= ROWS_MAX;
@@ -368,7 +384,7 @@ impl Scatter<'_> {
             Err(Stop::Reply(refusal)) if may_retry => {
                 let args = Vec::from_iter(self.command().args().skip(1).map(Vec::from));
                 let args = [LEVEL_3_STEPS].into_iter().chain(args.iter().map(Vec::as_slice));
-                self.aggregate_instead(&Vec::from_iter(args), refusal).await
+                self.retry_aggregation(&Vec::from_iter(args), refusal).await
             }
             outcome => Ok(outcome?.1.into()),
         }
@@ -376,7 +392,7 @@ impl Scatter<'_> {
 
     /// Runs an aggregation with other arguments after the first attempt was refused. If that is refused too,
     /// the first error is the reply.
-    pub async fn aggregate_instead(&mut self, args: &[&[u8]], refusal: Bytes) -> Result<Bytes, Stop> {
+    pub async fn retry_aggregation(&mut self, args: &[&[u8]], refusal: Bytes) -> Result<Bytes, Stop> {
         self.aggregate(args);
         let outcome = match self.matches().await {
             Ok(matches) => self.finish(matches).await,
@@ -400,6 +416,8 @@ impl Scatter<'_> {
         Ok((results.total, contained(|| results.reply(self.version()))?))
     }
 
+    /// Asks all partitions a question. Follows an alias once, and aligns the partitions and asks again if
+    /// their definitions differ.
     pub async fn answers_to(&mut self, question: Question) -> Result<Answers, Stop> {
         let (mut attempts, mut is_resolved) = (0, false);
         loop {
@@ -419,6 +437,8 @@ impl Scatter<'_> {
         }
     }
 
+    /// Asks the question once. If the partitions answer with their statistics for scoring, it adds those up
+    /// and asks again with the sums.
     async fn attempt(&mut self, question: Question) -> Result<Answers, Stop> {
         (self.definition, self.corpora) = Default::default();
         if question != Question::Matches {
@@ -441,6 +461,8 @@ impl Scatter<'_> {
         self.ask(self.groups.iter().map(|group| self.question(*group, question, &[])).collect()).await
     }
 
+    /// Sends one round of questions, and checks that all partitions have the home's definition. Only the
+    /// home's answer counts if the index lies within it.
     async fn ask(&mut self, round: Round) -> Result<Answers, Stop> {
         let (groups, mut answers) = (Vec::from_iter(round.iter().map(|(group, _)| *group)), Vec::new());
         for (group, result) in groups.into_iter().zip(self.send(round, Access::Read).await?) {

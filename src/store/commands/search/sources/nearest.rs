@@ -41,7 +41,7 @@ pub(in crate::commands::search) struct Nearest {
     /// The fraction of the worst-case quantisation error that the bounds allow for.
     share: f64,
     slots: IntoIter,
-    is_compared: bool,
+    has_compared_all: bool,
     is_filter_exact: bool,
     /// Whether only the graph's candidates are compared, so that other slots were left out.
     is_partial: bool,
@@ -152,7 +152,7 @@ impl Nearest {
             k,
             share: if is_partial { quantizer.likely_share() } else { 1.0 },
             slots: if k == Some(0) { Slots::new() } else { slots }.into_iter(),
-            is_compared: false,
+            has_compared_all: false,
             is_filter_exact: selection.is_exact,
             is_partial,
             highs: BinaryHeap::new(),
@@ -164,10 +164,13 @@ impl Nearest {
         Some((nearest, method, distances))
     }
 
+    /// Whether all codes have been compared, so that the source now yields slots by their lower bounds.
     pub fn is_ranking(&self) -> bool {
-        self.is_compared
+        self.has_compared_all
     }
 
+    /// First compares the codes, some at a time. Then yields the kept slots by their lower bounds, until no
+    /// further one can come before `last`.
     pub fn fill(
         &mut self,
         evaluator: Evaluator<'_>,
@@ -175,7 +178,7 @@ impl Nearest {
         out: &mut Vec<u32>,
         budget: &mut Budget,
     ) -> Filled {
-        if !self.is_compared {
+        if !self.has_compared_all {
             self.compare(evaluator, out, budget);
             return Filled::More;
         }
@@ -198,13 +201,15 @@ impl Nearest {
         }
     }
 
+    /// Compares the next codes with the probe. A range query yields the slots that may be in range at once,
+    /// and a KNN query keeps them for later.
     fn compare(&mut self, evaluator: Evaluator<'_>, out: &mut Vec<u32>, budget: &mut Budget) {
         let probe = &evaluator.query.probes[self.probe];
         let vectors = evaluator.index.vectors(probe.field).expect("a probe has a vector field");
         let len = if self.is_filter_exact || self.k.is_none() { COMPARED_MAX } else { FILL_LEN };
         let (slots, quantizer) =
             (SmallVec::<[u32; COMPARED_MAX]>::from_iter(self.slots.by_ref().take(len)), vectors.quantizer());
-        (self.is_compared, self.compared) = (slots.is_empty(), self.compared + slots.len());
+        (self.has_compared_all, self.compared) = (slots.is_empty(), self.compared + slots.len());
         budget.spend(slots.len() * (10 + probe.work() / 8));
         slots.iter().take(AHEAD).for_each(|slot| vectors.prefetch(*slot));
         let codes = slots.iter().enumerate().filter_map(|(at, slot)| {
@@ -222,6 +227,8 @@ impl Nearest {
         });
     }
 
+    /// Keeps a slot that may match, and lowers `threshold` once more than `k + SPARE` certain matches are
+    /// nearer. A match is uncertain while its filter waits for a record on disk.
     #[inline(never)]
     fn keep(
         &mut self,

@@ -26,7 +26,9 @@ const ENTRIES_PER_MATCH: usize = 8;
 struct Walk {
     matches: Slots,
     yielded: Slots,
+    /// How many more entries may be visited before the ordered iteration is given up.
     entries_left: usize,
+    /// The matches that have not been yielded, once the ordered iteration is over.
     rest: Option<IntoIter>,
 }
 
@@ -46,7 +48,7 @@ impl Walk {
 
     /// Visits some entries, and adds the matches among them to `out`. Returns the last entry visited, or
     /// `None` if the iteration is over.
-    fn pass<T>(
+    fn visit_entries<T>(
         &mut self,
         entries: impl Iterator<Item = (T, u32)>,
         out: &mut Vec<u32>,
@@ -66,6 +68,7 @@ impl Walk {
         last
     }
 
+    /// Yields some of the remaining matches in no particular order. Returns whether there were any.
     fn take_rest(&mut self, out: &mut Vec<u32>) -> bool {
         take(self.rest.get_or_insert_with(|| (&self.matches - &self.yielded).into_iter()), out)
     }
@@ -74,7 +77,8 @@ impl Walk {
 /// Yields matches in key order. With `Order::Length`, it orders them by their text length first.
 pub(in crate::commands::search) struct ByKey {
     wanted: usize,
-    /// The matches from which those of each further length are taken.
+    /// With `Order::Length`, all matches. Those of each length are picked from them in turn. `length` is the
+    /// current one.
     later: Slots,
     length: Option<u32>,
     /// The iteration over the matches of the current length, and the last key that it has visited.
@@ -91,6 +95,8 @@ impl ByKey {
         ByKey { wanted, later: Slots::new(), length: Some(0), walk }
     }
 
+    /// Continues the iteration over the keys, or begins the next text length. Returns false once no further
+    /// match can come before `last`.
     pub fn fill(
         &mut self,
         index: &Index,
@@ -99,21 +105,22 @@ impl ByKey {
         budget: &mut Budget,
     ) -> bool {
         let rank = Rank::Number(self.length.map_or(-1, i64::from));
-        if let Some((walk, passed)) = &mut self.walk {
-            let is_passed =
+        if let Some((walk, last_visited)) = &mut self.walk {
+            let is_at_or_before =
                 |hit: &Hit, key: &Key| (&hit.rank, &hit.key) <= (&rank, &Rank::Ascending(key.clone()));
-            if last.zip(passed.as_ref()).is_some_and(|(hit, key)| is_passed(hit, key)) {
+            if last.zip(last_visited.as_ref()).is_some_and(|(hit, key)| is_at_or_before(hit, key)) {
                 return false;
             }
-            let keys =
-                index.slots.range::<[u8], _>((passed.as_deref().map_or(Unbounded, Excluded), Unbounded));
+            let keys = index
+                .slots
+                .range::<[u8], _>((last_visited.as_deref().map_or(Unbounded, Excluded), Unbounded));
             let next = walk
                 .rest
                 .is_none()
-                .then(|| walk.pass(keys.map(|(key, slot)| (key, *slot)), out, budget))
+                .then(|| walk.visit_entries(keys.map(|(key, slot)| (key, *slot)), out, budget))
                 .flatten();
             if next.is_some() {
-                *passed = next.cloned();
+                *last_visited = next.cloned();
             } else if !walk.take_rest(out) {
                 self.walk = None;
             }
@@ -145,6 +152,7 @@ pub(in crate::commands::search) struct ByField {
     position: Position,
 }
 
+/// The entries of `set` that follow `position` in the given direction, each with its slot.
 fn after<'s, T: Ord + Clone>(
     set: &'s SortedSet<(T, u32)>,
     position: &Option<(T, u32)>,
@@ -182,6 +190,8 @@ impl ByField {
         })
     }
 
+    /// Yields the irregular matches, then those with a value in order, and then the rest. Returns false once
+    /// no further match can come before `last`.
     pub fn fill(
         &mut self,
         index: &Index,
@@ -193,22 +203,22 @@ impl ByField {
             return true;
         }
         let (column, is_descending) = (&index.columns.all[self.field], self.is_descending);
-        let passed = match &self.position {
+        let last_visited = match &self.position {
             Position::Number(at) => at.map(|(key, _)| Rank::Number(if is_descending { !key } else { key })),
             Position::Text(at) => at.as_ref().map(|(key, _)| Rank::text(key.clone(), is_descending)),
         };
-        if last.zip(passed).is_some_and(|(hit, passed)| hit.rank < passed) {
+        if last.zip(last_visited).is_some_and(|(hit, last_visited)| hit.rank < last_visited) {
             return false;
         }
         let has_walked = match &mut self.position {
             _ if self.walk.rest.is_some() => None,
             Position::Number(at) => self
                 .walk
-                .pass(after(&column.numbers, at, is_descending), out, budget)
+                .visit_entries(after(&column.numbers, at, is_descending), out, budget)
                 .map(|it| *at = Some(*it)),
             Position::Text(at) => self
                 .walk
-                .pass(after(&column.texts, at, is_descending), out, budget)
+                .visit_entries(after(&column.texts, at, is_descending), out, budget)
                 .map(|it| *at = Some(it.clone())),
         };
         // After the last entry, only matches without a value are left.

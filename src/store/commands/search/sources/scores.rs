@@ -23,19 +23,22 @@ const SPLIT_MIN: u64 = 16;
 /// A factor that covers the rounding differences of sums in another order.
 const SLACK: f64 = 1.0 + 1e-9;
 
+/// One term's contribution to the score.
 struct Part {
     /// `None` for `*`.
     term: Option<(Vocabulary, Vec<u8>)>,
     /// The term's weight times its IDF.
     factor: f64,
+    /// The term's highest frequency in any document.
     frequency_max: u64,
 }
 
 /// A set of matches with the same known term frequencies and the same minimum length.
-struct Class {
+struct MatchSet {
     slots: Slots,
     /// The frequencies of the first parts. The last one is only an upper bound, unless `is_split` is set.
     frequencies: Vec<u64>,
+    /// Whether all documents of the set have exactly the last of `frequencies`.
     is_split: bool,
     length_min: u32,
 }
@@ -43,8 +46,8 @@ struct Class {
 pub(in crate::commands::search) struct ByScore {
     parts: Vec<Part>,
     /// The sets of matches, by their score bounds and then by the order in which they were made.
-    classes: BTreeMap<(i64, usize), Class>,
-    made: usize,
+    sets: BTreeMap<(i64, usize), MatchSet>,
+    sets_created: usize,
     /// The slots that are being yielded, and the best rank that any of them can have.
     yielding: Option<(IntoIter, Rank)>,
 }
@@ -118,38 +121,39 @@ impl ByScore {
         add_parts(evaluator, &query.root, 1.0, &mut parts)?;
         parts.arrange_by(|a, b| b.factor.total_cmp(&a.factor));
         let length_min = *index.columns.by_length.keys().next()?;
-        let mut source = ByScore { parts, classes: BTreeMap::new(), made: 0, yielding: None };
+        let mut source = ByScore { parts, sets: BTreeMap::new(), sets_created: 0, yielding: None };
         source.push(
             evaluator,
-            Class { slots: matches.clone(), frequencies: Vec::new(), is_split: true, length_min },
+            MatchSet { slots: matches.clone(), frequencies: Vec::new(), is_split: true, length_min },
         );
         Some(source)
     }
 
-    fn push(&mut self, evaluator: Evaluator<'_>, class: Class) {
-        let part = |(at, part): (usize, &Part)| match class
-            .frequencies
-            .get(at)
-            .copied()
-            .unwrap_or(part.frequency_max)
-        {
-            0 => 0.0,
-            // The most frequent term of a document is at least as frequent as this one.
-            frequency => score::of_term(
-                evaluator,
-                [class.length_min, frequency.min(u32::MAX.into()) as u32],
-                part.factor,
-                frequency as f64,
-            ),
-        };
+    /// Queues a set under the upper bound of its scores, unless it is empty.
+    fn push(&mut self, evaluator: Evaluator<'_>, set: MatchSet) {
+        let part =
+            |(at, part): (usize, &Part)| match set.frequencies.get(at).copied().unwrap_or(part.frequency_max)
+            {
+                0 => 0.0,
+                // The most frequent term of a document is at least as frequent as this one.
+                frequency => score::of_term(
+                    evaluator,
+                    [set.length_min, frequency.min(u32::MAX.into()) as u32],
+                    part.factor,
+                    frequency as f64,
+                ),
+            };
         let sum: f64 = self.parts.iter().enumerate().map(part).sum();
         let bound = SLACK * sum * f64::from(evaluator.index.schema.score as f32);
-        self.made += 1;
-        if !class.slots.is_empty() {
-            self.classes.insert((ordered(bound), self.made), class);
+        self.sets_created += 1;
+        if !set.slots.is_empty() {
+            self.sets.insert((ordered(bound), self.sets_created), set);
         }
     }
 
+    /// Takes the set with the highest bound, and does one of three things: yields it if it is small, splits
+    /// it by the frequency of the next term, or yields its shortest documents. Returns false once no set can
+    /// come before `last`.
     pub fn fill(
         &mut self,
         evaluator: Evaluator<'_>,
@@ -161,40 +165,38 @@ impl ByScore {
         if self.yielding.as_mut().is_some_and(|(slots, rank)| is_needed(rank) && take(slots, out)) {
             return true;
         }
-        let Some(best) = self.classes.last_entry().filter(|best| is_needed(&Rank::Number(!best.key().0)))
-        else {
+        let Some(best) = self.sets.last_entry().filter(|best| is_needed(&Rank::Number(!best.key().0))) else {
             return false;
         };
-        let (index, ((bound, _), mut class)) = (evaluator.index, best.remove_entry());
-        budget.spend(500 + 20 * self.parts.len() + 2 * class.slots.len().min(index.live.len() / 16) as usize);
-        let at = class.frequencies.len() - usize::from(!class.is_split);
-        if class.slots.len() < SPLIT_MIN {
-            self.yielding = Some((class.slots.into_iter(), Rank::Number(!bound)));
+        let (index, ((bound, _), mut set)) = (evaluator.index, best.remove_entry());
+        budget.spend(500 + 20 * self.parts.len() + 2 * set.slots.len().min(index.live.len() / 16) as usize);
+        let at = set.frequencies.len() - usize::from(!set.is_split);
+        if set.slots.len() < SPLIT_MIN {
+            self.yielding = Some((set.slots.into_iter(), Rank::Number(!bound)));
         } else if let Some(part) = self.parts.get(at) {
-            let limit =
-                if class.is_split { part.frequency_max } else { class.frequencies.pop().unwrap_or(0) };
-            let with = |frequency| [&class.frequencies[..], &[frequency]].concat();
+            let limit = if set.is_split { part.frequency_max } else { set.frequencies.pop().unwrap_or(0) };
+            let with = |frequency| [&set.frequencies[..], &[frequency]].concat();
             let Some((frequency, postings)) =
                 part.term.as_ref().and_then(|term| most_frequent(index, term, limit))
             else {
                 let frequencies = with(part.term.is_none().into());
-                self.push(evaluator, Class { frequencies, is_split: true, ..class });
+                self.push(evaluator, MatchSet { frequencies, is_split: true, ..set });
                 return true;
             };
             let (slots, next) = (
-                &class.slots & &*postings.slots(),
+                &set.slots & &*postings.slots(),
                 part.term.as_ref().and_then(|it| most_frequent(index, it, frequency - 1)),
             );
             let (frequencies, lower) = (with(frequency), with(next.map_or(0, |(frequency, _)| frequency)));
-            class.slots -= &slots;
-            self.push(evaluator, Class { slots, frequencies, is_split: true, length_min: class.length_min });
-            self.push(evaluator, Class { frequencies: lower, is_split: next.is_none(), ..class });
+            set.slots -= &slots;
+            self.push(evaluator, MatchSet { slots, frequencies, is_split: true, length_min: set.length_min });
+            self.push(evaluator, MatchSet { frequencies: lower, is_split: next.is_none(), ..set });
         } else {
-            let mut lengths = index.columns.by_length.range(class.length_min..);
+            let mut lengths = index.columns.by_length.range(set.length_min..);
             self.yielding =
-                lengths.next().map(|(_, slots)| ((slots & &class.slots).into_iter(), Rank::Number(!bound)));
+                lengths.next().map(|(_, slots)| ((slots & &set.slots).into_iter(), Rank::Number(!bound)));
             if let Some((length_min, _)) = lengths.next() {
-                self.push(evaluator, Class { length_min: *length_min, ..class });
+                self.push(evaluator, MatchSet { length_min: *length_min, ..set });
             }
         }
         true

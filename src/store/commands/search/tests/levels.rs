@@ -1,4 +1,5 @@
-//! Level 5 answers what level 4 accepts as level 4 does, and what only level 3 accepts as level 3 does. Level 6 refuses the latter.
+//! Tests the grammar of search across feature levels. Level 5 answers input that level 4 accepts as level 4
+//! does, and input that only level 3 accepts as level 3 does. Level 6 refuses the latter.
 
 use super::{ask, run_all, store_at};
 use crate::commands::search::creating_commands;

@@ -40,7 +40,8 @@ fn load(state: &mut State, fields: &[u8]) -> Outcome {
     Ok(())
 }
 
-/// Computes `keyspace::edit_users` in an empty state.
+/// Applies the `SETACL` arguments `argv` to the encoded table `fields`, and returns the new table. `state`
+/// must be empty, and serves only as scratch space. `keyspace::edit_users` calls this for the operator.
 pub(crate) fn edited(
     state: &mut State,
     fields: &[u8],

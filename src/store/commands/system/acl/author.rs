@@ -41,6 +41,8 @@ pub(crate) fn admit(state: &mut State, command: &Command<'_>) -> Outcome {
     if state.entry.access.author.is_none() { Ok(()) } else { check(state, command) }
 }
 
+/// Checks a command against the entry's author. Commands that only support reads, such as `WATCH`, are
+/// allowed to all.
 #[inline(never)]
 fn check(state: &mut State, command: &Command<'_>) -> Outcome {
     let serves_reads = match command.op {

@@ -110,6 +110,7 @@ fn sets_settings(state: &State, mut args: Args<'_>) -> bool {
     level::ATOMICITY <= state.level && args.next() == Some(SET_SETTINGS)
 }
 
+/// Applies one `SETACL` change, and tells the listener which fields have changed.
 fn edit(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let before = version(state);
     let version = before.saturating_add(1).max(state.now.0);

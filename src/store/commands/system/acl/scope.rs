@@ -133,6 +133,7 @@ pub(crate) fn check_index(state: &State, op: Op, prefixes: &[Vec<u8>], access: u
         .map_or(Ok(()), |scope| check_prefixes((&scope.user, &scope.budget), op, prefixes, access))
 }
 
+/// Fails unless one selector of `user` allows both `op` and `access` to all keys with these prefixes.
 pub(super) fn check_prefixes(
     (user, budget): (&User, &Budget),
     op: Op,

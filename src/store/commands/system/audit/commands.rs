@@ -1,5 +1,6 @@
-//! Executes the requests of the audit trail. Like the commands of `routing`, each is alone in its batch and has no name, so Redis
-//! clients cannot send it. Every reply is one bulk string or an error.
+//! Executes the requests for the audit trail (a hash chain of events) and the self-healing register (a small
+//! compare-and-set value). Like the internal commands on the catalog, each is alone in its batch and has no
+//! name, so Redis clients cannot send it. Every reply is one bulk string or an error.
 
 use super::{EVENTS_MAX, Entry, Event, LISTED_MAX, PAGE_ENTRIES, PAGES_MAX, REGISTER_BYTES_MAX, Register};
 use crate::commands::reply::write_error;
@@ -41,7 +42,7 @@ pub(crate) fn execute(state: &mut State, frame: Frame<'_>, may_write: bool, repl
         LIST => list(state, frame.args()),
         GET => Ok(field(state, PREFIX, REGISTER).to_vec()),
         _ if !may_write => Err(CommandError::WriteAmongReads("audit")),
-        // A native client can submit any batch.
+        // Only nodes may write here. A native client can submit any batch, so check the sender.
         _ if !is_from_node => Err(CommandError::ReservedKey),
         APPEND => append(state, frame.args()),
         _ => swap(state, frame.args()),
@@ -80,6 +81,7 @@ fn swap(state: &mut State, mut args: Args<'_>) -> Result<Vec<u8>, CommandError> 
     Ok(field(state, PREFIX, REGISTER).to_vec())
 }
 
+/// Appends an event to the chain, and deletes the oldest page if there are too many.
 fn push(state: &mut State, event: Event) {
     let (last, previous) = head(state);
     let (seq, logged_ms, by) = (last.saturating_add(1), state.now.0, state.entry.origin.node.0);

@@ -104,7 +104,8 @@ pub struct Entry {
     pub seq: u64,
     /// The time of its log entry, in milliseconds since 1970.
     pub logged_ms: u64,
-    /// The position of the node that appended it. A Byzantine-tolerant group authenticates it.
+    /// The position (the number in status and metrics) of the node that appended it. A Byzantine-tolerant
+    /// group authenticates it.
     pub by: u8,
     /// The hash of the entry before it; zero for the first.
     pub previous: Digest,

@@ -29,8 +29,9 @@ use quorate_resp::waiting::{
 /// messages from long ago.
 const RELAYED_AGE_MS_MAX: u64 = 30_000;
 
-/// PUBLISH channel message [receivers], SPUBLISH channel message [receivers]. Only the entries of older releases have a count of
-/// receivers. The front end now puts it into the reply.
+/// PUBLISH channel message [receivers], SPUBLISH channel message [receivers]. The reply repeats `receivers`,
+/// or is 0 without it. Front ends omit that argument, and put the number of receivers into the reply
+/// themselves.
 pub(crate) fn publish(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (channel, message) = (next(&mut args)?, next(&mut args)?);
     let receivers = args.next().map_or(Ok(0), integer)?;
@@ -50,7 +51,8 @@ pub(crate) fn publish(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut
     Ok(())
 }
 
-/// RELAY header messages.
+/// RELAY header messages: passes `messages` to the front ends of every node that applies the entry. If they
+/// are a notice about a blocked client, it also updates the list of waiters.
 pub(crate) fn relay(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (header, messages) = (next(&mut args)?, next(&mut args)?);
     let timestamp = RelayHeader::decode(header).ok_or(CommandError::Syntax)?.timestamp;
@@ -68,7 +70,9 @@ pub(crate) fn relay(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
     Ok(())
 }
 
-/// PEEK question subject key...
+/// PEEK question subject key...: a read with which a front end asks about its blocked clients, for example
+/// whether a key is ready for them. `question` is one of the `PEEK_` constants, and decides what `subject`
+/// means. Any other question asks whether one of the keys has the type `subject`.
 pub(crate) fn peek(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (question, subject) = (next(&mut args)?, next(&mut args)?);
     let last_ids = |keys: Args<'_>| Vec::from_iter(keys.map(|key| streams::last_id(state, key))).join(" ");
@@ -103,8 +107,8 @@ fn has_type(state: &State, key: &[u8], name: &[u8]) -> bool {
     state.peek(key).is_some_and(|record| record.type_name().as_bytes() == name)
 }
 
-/// Whether the key would end the wait of a client in this kind of queue. For a stream, `group` is the
-/// consumer group.
+/// Whether the key would end the wait of a blocked client. `kind` says what the client waits for: a list, a
+/// sorted set or a stream. For a stream, `group` is the consumer group.
 fn is_ready(state: &State, key: &[u8], kind: u64, group: &[u8]) -> bool {
     match kind {
         LIST => has_type(state, key, b"list"),
@@ -131,8 +135,8 @@ pub(crate) fn status_of(reply: &[u8]) -> Status {
     }
 }
 
-/// If a `ONCE` that has just run is the attempt of a blocked client, updates the list of waiters and notifies
-/// the node.
+/// If a `ONCE` that has just run is a blocked client's attempt at its command, updates the list of waiters
+/// and notifies the node's front ends.
 pub(crate) fn note_attempt(state: &mut State, name: &Name<'_>, command: &Command<'_>, status: Status) {
     let op = command.op;
     if !op.flags().has(Flags::BLOCKING.and(Flags::WRITE)) {

@@ -18,11 +18,17 @@ use quorate_resp::waiting::{ANY_KIND, Contention, LISTED_BYTES_MAX, Notice, RENE
 /// The size limit of one client's entry, which holds its keys and the name of its consumer group.
 const WAITER_BYTES_MAX: usize = 4 << 10;
 
+/// A blocked client.
 struct Waiter<'a> {
+    /// The log's time at which the client's node last confirmed that it still waits.
     renewed: u64,
+    /// The log's time at which the client began to wait.
     since: u64,
+    /// What the client waits for: `LIST`, `SORTED_SET` or `CONSUMERS`.
     kind: u64,
+    /// The consumer group, if the client reads a stream.
     group: &'a [u8],
+    /// The hashes of the keys that the client waits for.
     keys: &'a [[u8; 8]],
 }
 
@@ -50,7 +56,8 @@ fn fields(state: &State) -> Option<&Fields> {
     state.look_object(&key(), Kind::Audit).ok().flatten()
 }
 
-/// Adds, renews or removes the client of a notice. A full record keeps those that have waited longest.
+/// Adds, renews or removes the blocked client that the notice reports on. A full record keeps the clients
+/// that have waited longest.
 pub(super) fn update(state: &mut State, notice: &Notice, group: &[u8]) {
     if state.level < level::METERING || state.crdt.is_some() {
         return;
@@ -105,13 +112,16 @@ fn waiters(state: &State) -> impl Iterator<Item = (&Field, Waiter<'_>)> {
     all.iter().filter_map(|field| Some((field, Waiter::decode(state, field.value())?)))
 }
 
-/// The answer to `PEEK_AWAITED`.
+/// Answers `PEEK_AWAITED`: repeats `subject`, followed by the hashes of all keys that a client waits for.
 pub(super) fn awaited(state: &State, subject: &[u8]) -> Vec<u8> {
     let keys: SortedSet<_> = waiters(state).flat_map(|(_, waiter)| waiter.keys).collect();
     subject.iter().chain(keys.into_iter().flatten()).copied().collect()
 }
 
-/// The answer to `PEEK_CONTENTION`.
+/// Answers `PEEK_CONTENTION`: identifies the client that has waited longest for one of the keys in `args`,
+/// and tells whether such a key is ready for any waiter. `args` holds pairs of a kind and a key. `subject`
+/// holds two times, and only waiters that were renewed after the first and began no later than the second
+/// count. Returns `None` if there is no such waiter.
 pub(super) fn contention(state: &State, mut subject: &[u8], mut args: Args<'_>) -> Option<Contention> {
     let (renewed_after, since_max) = (subject.try_get_u64_le().ok()?, subject.try_get_u64_le().ok()?);
     let mut asked = SortedMap::new();

@@ -25,6 +25,7 @@ const MIN_PENDING: &[u8] = b"floor";
 /// Limits the number of records, because a faulty node could name any number of queues.
 const RECORDS_MAX: usize = 1 << 14;
 
+/// The key of the record that lists the groups whose keys have come here.
 fn ancestors_key() -> Vec<u8> {
     [&PREFIX[..], b"F"].concat()
 }

@@ -1,16 +1,17 @@
-//! `ONCE`: executes a command at most once, and gives retries the same reply. The client names the command by
-//! its client id and a sequence number. The id contains its creation time.
+//! `ONCE`: executes a command at most once, and gives retries the same reply. The command's *name* is its
+//! client id and a sequence number. The id contains its creation time. A command's *fingerprint* is a hash of
+//! its arguments, which detects the reuse of a name for another command.
 //!
 //! A group keeps one record per client (`records`), with the replies to its latest commands. Each record has
 //! an owner, which is a user. Three rules refuse a retry whose reply is gone:
 //!
-//! 1. Sequence numbers that are equal modulo `WINDOW` share a slot, whose sequence number only rises. A lower
-//!    one is refused.
-//! 2. A record expires `RETENTION_MS` after the client's last command, and never earlier than that after the
-//!    id's creation time. So an unknown client whose id is younger than `RETENTION_MS` has not lost a record
-//!    to expiry. An older one is refused.
-//! 3. The eviction of a record raises its owner's *horizon* to the id's creation time. An unknown client that
-//!    was created at or before the horizon is refused.
+//! 1. Sequence numbers that are equal modulo `WINDOW` share a slot of the record. A command is refused if its
+//!    slot holds a higher sequence number.
+//! 2. A record expires `RETENTION_MS` after the client's last command or after the id's creation time,
+//!    whichever is later. So a client without a record is accepted only if its id is younger than
+//!    `RETENTION_MS`, in which case no record of it can have expired.
+//! 3. The eviction of a record raises its owner's *horizon* to the id's creation time. A client without a
+//!    record is refused if its id was created at or before the horizon.
 //!
 //! Front ends refuse a retry whose keys have passed to another class (`catalog::handovers`).
 //!
@@ -76,6 +77,9 @@ fn with_safe_advice(error: CommandError) -> CommandError {
     }
 }
 
+/// Looks up the command's name, and passes the recorded reply to `send`. If the name is new, it first
+/// executes the command and records the reply. With `Mode::Record`, it records the given reply instead of
+/// executing, and with `Mode::LookUp` it neither executes nor records.
 fn run(
     state: &mut State,
     command: &Command<'_>,
@@ -148,8 +152,9 @@ fn run(
 }
 
 /// Returns the fingerprint to record for a command, and a test of whether a recorded fingerprint belongs to
-/// an earlier attempt of it. `owner` distinguishes a user from all others, including a deleted user of the
-/// same name.
+/// an earlier attempt of it. `context` is the fingerprint of the command's uploaded values and, for a
+/// restricted user, of the user's name. `owner` distinguishes a user from all others, including a deleted
+/// user of the same name.
 fn recognize(command: &Command<'_>, context: u64, owner: Owner, level: u64) -> (u64, impl Fn(u64) -> bool) {
     let at = move |level| fingerprint(command, level) ^ context;
     let owned = at(level) ^ u64::from(owner.0);
@@ -159,8 +164,8 @@ fn recognize(command: &Command<'_>, context: u64, owner: Owner, level: u64) -> (
     (owned, move |first| (first ^ owned) & !ignored == 0 || (level::GROUPS..level).any(|it| first == at(it)))
 }
 
-/// Returns the error for an attempt that a front end has refused. That is the front end's refusal, unless an
-/// earlier attempt has run.
+/// Handles a *probe*, which a front end sends in place of a command that it has refused, to learn whether an
+/// earlier attempt has run. Returns an `EXECUTED` error if one has, and otherwise the front end's refusal.
 fn probe(state: &State, name: &Name<'_>, exec: &Command<'_>) -> Result<CommandError, CommandError> {
     let mut steps = Frames::new(exec.args().nth(1).unwrap_or_default());
     let refusal = steps.next().and_then(|literal| literal.args().next()).ok_or(CommandError::Syntax)?;
@@ -227,7 +232,8 @@ fn fingerprint(command: &Command<'_>, level: u64) -> u64 {
     let (mut hasher, mut large) = (blake3::Hasher::new(), None::<Box<blake3::Hasher>>);
     let mut add = |opcode: u8, args: &mut dyn Iterator<Item = (&[u8], bool)>| {
         hasher.update(&[0, opcode]);
-        // A node of an older release appends the number of its own receivers.
+        // `PUBLISH` may have a third argument, the number of receivers on the sending node, which must not
+        // affect the hash.
         let is_counted =
             level::METERING <= level && matches!(Op::from_u8(opcode), Some(Op::Publish | Op::Spublish));
         for (mut arg, is_value) in args.take(if is_counted { 2 } else { usize::MAX }) {

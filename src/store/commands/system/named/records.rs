@@ -239,6 +239,7 @@ pub(super) fn put(state: &mut State, name: &Name<'_>, result: Recorded<'_>) {
     while !is_foreign && has_too_much(state, owner, bytes_max) && evict(state, owner, key) {}
 }
 
+/// Whether the owner's records exceed its limit on their number or their bytes.
 fn has_too_much(state: &State, owner: Owner, bytes_max: u64) -> bool {
     let (all, records_max) = (state.table.hidden(), RECORDS_MAX as u64);
     let own = all.shares.get(&owner).copied().unwrap_or_default();
@@ -253,7 +254,8 @@ pub(crate) fn may_hold_data(reply: &[u8]) -> bool {
     !matches!(reply, [] | [b'_', ..] | [b':', _, b'\r', b'\n'] | b"+OK\r\n")
 }
 
-/// Drops every reply that may hold data. A retry is still recognised. Below feature level 6 all numbers stay.
+/// Drops every reply that may hold data. A retry is still recognised. Below feature level 6, integer replies
+/// are kept.
 pub(crate) fn drop_replies(state: &mut State) {
     let level = state.level;
     let is_dropped = |reply: &[u8]| may_hold_data(reply) && (level::ATOMICITY <= level || reply[0] != b':');

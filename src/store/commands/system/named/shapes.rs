@@ -82,6 +82,8 @@ fn flatten_flags(reply: &[u8]) -> Option<Vec<u8>> {
     Some(array_of(&info))
 }
 
+/// Converts the sums that `JSON.NUMINCRBY` returns as an array in RESP3 into the one JSON text that it
+/// returns in RESP2.
 fn join_sums(command: &Command<'_>, level: u64, reply: &[u8]) -> Option<Vec<u8>> {
     let sum = |mut sum: &[u8]| match read::item(&mut sum).map(|item| (item.kind, item.bytes))? {
         (Kind::Integer, digits) => read::number(digits).map(Json::Integer),

@@ -2,9 +2,9 @@
 //! replicas free the same chunks.
 //!
 //! A reply holds only a reference, which lists a value's chunks, and the front end fetches the chunks
-//! afterwards. So the chunks of a value that is replaced or deleted get a *hold*, which keeps them for
-//! [`GRACE_MS`], and a front end with a slow client renews its own hold. Held chunks do not count against the
-//! memory limit, or `DEL` would not free space at once. They have a separate limit instead.
+//! afterwards. So the chunks of a value that is replaced or deleted get a *hold*, a hidden record that keeps
+//! them for [`GRACE_MS`]. A front end with a slow client renews its own hold. Held chunks do not count
+//! against the memory limit, or `DEL` would not free space at once. They have a separate limit instead.
 
 use super::CHUNK_BYTES;
 use crate::commands::reply::Reply;
@@ -42,7 +42,8 @@ pub(crate) fn after_command(state: &mut State) {
     }
 }
 
-/// Packs the entry's new chunks that are already unused. This saves memory without changing the result of the
+/// Packs the entry's new chunks that are already unused: it replaces their bytes with a deduplicated form
+/// until `collect` restores those that it does not free. This saves memory without changing the result of the
 /// entry's garbage collection. No reader knows of a chunk before its entry has ended.
 #[cold]
 fn pack(state: &mut State) {
@@ -60,6 +61,8 @@ fn pack(state: &mut State) {
     *state.table.blobs_mut().recent_mut() = recent;
 }
 
+/// Puts holds on the chunks that values have just released, drops the holds beyond `HELD_BYTES_MAX`, and
+/// frees a bounded number of unreferenced chunks.
 #[inline(never)]
 fn collect(state: &mut State) {
     state.table.keep_released();

@@ -26,11 +26,12 @@ pub(crate) struct Editor<'a> {
     pub state: &'a mut State,
     record: Locator<'a>,
     kind: Type,
-    /// The collection's id.
+    /// The id under which the collection's pages are stored, or 0 until it has a page.
     id: u64,
     /// The amount that the next update of the key's record must add to its `page_bytes`. That update also
     /// raises its `longest` to `longest`.
     page_growth: i64,
+    /// The length of the key name or value that was inserted last, whichever is longer.
     longest: usize,
 }
 
@@ -68,6 +69,7 @@ enum Repair {
 }
 
 impl Changed {
+    /// The result for a node that has grown at `index`.
     fn grown(node: &Node, index: usize) -> Changed {
         Changed { total: node.total(), repair: node.split_point(index).map(Repair::SplitAt) }
     }
@@ -113,7 +115,8 @@ impl<'a> Editor<'a> {
     pub fn key(&self) -> &'a [u8] {
         self.record.key
     }
-    /// See [`pass::scan`].
+    /// Visits the entries of `span` until `visit` returns false, and returns the span of the rest, like
+    /// [`pass::scan`].
     #[inline]
     pub fn scan(&mut self, span: Span, visit: impl FnMut(Reader<'_>, Entry<'_>) -> bool) -> Span {
         pass::scan(self.state, Subject::Key(self.record.key), span, visit)
@@ -145,8 +148,8 @@ impl<'a> Editor<'a> {
             && node.has_space(node.entry(index).value.len(), value.len())
         {
             self.splice(At::Page(leaf), Splice::Replace(index, Entry { key, value }));
-            // The record need not be updated otherwise, because the only caller edits a hidden collection,
-            // which no client watches.
+            // Update the key's record only if its size accounting changes. `WATCH` needs no update, because
+            // the only caller edits a hidden collection, which no client watches.
             if self.page_growth != 0 {
                 self.update(|_| ());
             }
@@ -249,6 +252,7 @@ impl<'a> Editor<'a> {
         true
     }
 
+    /// Tells the resize that is copying this group where the collection has changed.
     #[cold]
     fn note_edit(&mut self, tree: usize, target: Target<'_>) {
         let rank = match target {
@@ -258,6 +262,8 @@ impl<'a> Editor<'a> {
         crate::commands::resize::source::note_edit(self.state, self.record.key, tree, rank);
     }
 
+    /// Descends from `at` to the target's leaf and applies the splice that `decide` chooses. On the way back
+    /// it splits or merges each child, or updates its count. Returns `None` if nothing has changed.
     fn descend<'e>(
         &mut self,
         at: At,
@@ -427,6 +433,7 @@ impl<'a> Editor<'a> {
             At::Page(address) => address.node(&self.state.table),
         }
     }
+    /// Changes a node in place, and accounts for its change in size.
     fn write<R>(&mut self, at: At, change: impl FnOnce(&mut Node) -> R) -> R {
         match at {
             At::Root(tree) => self.update(|Collection { roots, .. }| {

@@ -92,7 +92,8 @@ pub(crate) fn each<T>(
     }
 }
 
-/// A bit set of the steps at which a scan has found a match.
+/// A bit set of the steps at which a scan has found a match. A step is the number of entries that the scan
+/// had visited before.
 #[derive(Default)]
 pub(crate) struct Marks {
     words: Vec<u64>,

@@ -16,6 +16,7 @@ const PICKS_MAX: u64 = REPLY_BYTES_MAX as u64 / 24;
 pub(crate) struct Sample {
     /// A negative count allows repetitions. Without a count, the reply is one element and not an array.
     count: Option<i64>,
+    /// Whether the reply includes each element's score or value.
     pub has_values: bool,
     prng: Prng,
     level: u64,

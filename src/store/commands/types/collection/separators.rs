@@ -3,11 +3,12 @@
 //!
 //! When a leaf is split, its separator is derived from its first entry, and outlives that entry. A *pass*
 //! visits every leaf in steps, and derives its separator again from the entry that is first now. So removals
-//! cost nothing extra, and the data of earlier releases is covered too.
+//! cost nothing extra. The pass stores its cursor in a hidden record:
 //!
 //! ```text
 //! audit::PREFIX · "pass"   a string, while a pass runs: collection id u64 · tree u8 · order u64 · name
 //! ```
+//!
 //! Writes between the steps cannot hide an old separator from the pass. Splits and merges keep the
 //! separator's key, and the cursor is a key. `RENAME` keeps the collection's id, and `COPY` takes an id above
 //! all others. Changing a limit of this module needs a new feature level.
@@ -34,6 +35,7 @@ const COPIED_BYTES_MAX: usize = 1 << 20;
 /// Identifies a leaf by a key that it covers.
 #[derive(Default)]
 struct Cursor {
+    /// The collection's id.
     id: u64,
     tree: usize,
     order: u64,
@@ -56,7 +58,9 @@ impl Cursor {
     }
 }
 
+/// One leaf whose branches a step renews.
 struct Visit {
+    /// The key that holds the collection.
     owner: Vec<u8>,
     kind: Type,
     at: Cursor,

@@ -1,6 +1,9 @@
 //! Executes clients' commands in an eventually consistent group. A write that can be merged runs as in any
-//! group, which validates it and makes its reply. Its effect is then recorded in the CRDT items (see `item`).
-//! Other writes are refused.
+//! group, which validates it and makes its reply. Its effect is then recorded in the CRDT *items*, of which
+//! there is one for each string, field, member and key's deadline (see `item`). Other writes are refused.
+//!
+//! A key is *hidden* if it has expired by this replica's clock: it has lost its record, but still has its
+//! items (see `expiry`).
 
 use super::item::{Content, Count, Item, Kind, Name, Version};
 use super::items::{self, ITEMS};
@@ -83,7 +86,7 @@ pub(crate) fn run(
 }
 
 /// A fast path of `run` for a `SET` without options over a string of the same length, while no key has a
-/// deadline. Returns whether it applied.
+/// deadline. `slot` is the record's prefetched position in the table. Returns whether the fast path applied.
 #[inline(never)]
 pub(crate) fn overwrite(state: &mut State, slot: (Place, usize), key: &[u8], value: &[u8]) -> bool {
     let overwrite = |replica: &mut Replica, state: &mut State| {
@@ -270,6 +273,7 @@ impl Replica {
         }
     }
 
+    /// Records, at `time`, the deletion of the key's items whose kind `is_chosen` accepts.
     fn delete_items(&mut self, state: &mut State, key: &[u8], time: u64, is_chosen: fn(Kind) -> bool) {
         if !self.may_have_elements(key) {
             let kinds = [Kind::String, Kind::Deadline].into_iter().filter(|kind| is_chosen(*kind));
@@ -365,7 +369,8 @@ impl Replica {
         Ok(())
     }
 
-    /// CONFLICT.RESOLVE key token value: like SET, but the values that the token does not cover stay in the list.
+    /// CONFLICT.RESOLVE key token value: like SET, but concurrent values that the token does not cover stay
+    /// listed. The token is the version vector that CONFLICT.LIST has returned.
     fn resolve(&mut self, state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         let (key, token, value) = (next(&mut args)?, next(&mut args)?, next(&mut args)?);
         let seen = std::str::from_utf8(token).ok().and_then(VersionVector::parse);

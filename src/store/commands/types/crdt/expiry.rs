@@ -29,7 +29,7 @@ pub(super) fn is_local(state: &State) -> bool {
     level::METERING <= state.level && !canary::on(Canary::ExpiryReplicated)
 }
 
-/// A deadline, and the write that has set it.
+/// A deadline, and the id (dot) of the write that has set it.
 type Deadline = (Stamp, Dot);
 
 /// The keys that have a deadline and no record. This index is derived from the records. Such a key has
@@ -100,8 +100,9 @@ impl Replica {
         }
     }
 
-    /// Notes an item that another replica has wrongly expired. Call it before that replica's `version` is
-    /// merged into `old`. A key's deadline is merged after its other items.
+    /// Adds an item to `wrongly_expired` if `version` is another replica's expiry of it, although the key has
+    /// not expired here. Call it before `version` is merged into `old`. A key's deadline is merged after its
+    /// other items.
     pub(super) fn check_expiry(&mut self, state: &State, name: Name<'_>, old: &Item, version: &Version) {
         let Content::Expired { set_at, .. } = version.content else { return };
         let is_known = |version: &Version| self.vector.contains(version.dot);

@@ -29,6 +29,7 @@ pub(super) enum Kind {
     Deadline,
 }
 
+/// Identifies an item.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Name<'a> {
     pub key: &'a [u8],
@@ -60,6 +61,7 @@ impl<'a> Name<'a> {
     }
 }
 
+/// One write to an item.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Version {
     pub dot: Dot,
@@ -120,7 +122,8 @@ impl Version {
     pub fn is_expired(&self) -> bool {
         matches!(self.content, Content::Expired { .. })
     }
-    /// Whether this is a deletion that has won against the concurrent value `other`.
+    /// Whether this is a deletion that has won against the concurrent value `other`. That value is then
+    /// *shadowed*: it stays stored, but clients do not see it.
     pub fn shadows(&self, other: &Version) -> bool {
         self.content == Content::Deleted
             && other.value().is_some()
@@ -200,7 +203,8 @@ impl Item {
     pub fn dots(&self) -> impl Iterator<Item = Dot> {
         self.0.iter().map(|version| version.dot)
     }
-    /// Whether a deletion would change nothing. An expired value may yet be restored.
+    /// Whether a deletion would change nothing. That is not so for an expired value, which may yet be
+    /// restored.
     pub fn is_finally_deleted(&self) -> bool {
         self.0.iter().all(|version| version.content == Content::Deleted)
     }
@@ -313,6 +317,7 @@ pub(super) struct Plain<'a> {
     pub dot: Dot,
     pub time: u64,
     pub value: &'a [u8],
+    /// The whole encoding of the version.
     pub encoded: &'a [u8],
 }
 

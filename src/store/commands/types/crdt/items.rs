@@ -1,6 +1,10 @@
 //! Stores the CRDT items (see `item`) in one hidden collection, so that snapshots, backups and the memory
 //! quota cover them.
 //!
+//! An *item* is a string, a field, a member or a key's deadline. It has one *version* for each write that no
+//! other has superseded, and a *dot* (a replica and a counter) identifies that write. An item's `order` is
+//! the hash of its key.
+//!
 //! ```text
 //! key      blob::PREFIX · e
 //! meta     replica u8 · clock u64 · version vector · is admitted u8, if it has joined later
@@ -83,6 +87,7 @@ pub(super) fn of_key<'s>(state: &'s State, key: &[u8], from: Kind) -> impl Itera
 }
 
 impl Replica {
+    /// Loads the replica's id, clock, vector and flags from the collection's metadata, and indexes the items.
     pub(super) fn read_items(&mut self, state: &State) {
         let reader = reader(state);
         let mut meta = reader.meta();
@@ -113,6 +118,8 @@ impl Replica {
         }
     }
 
+    /// Starts loading the items and Merkle nodes of these keys into the CPU cache, and updates the leaf hints
+    /// that were wrong.
     pub(super) fn prefetch(&mut self, state: &State, keys: &[&[u8]]) {
         let (tree, (hints, id)) = (reader(state).tree(ITEMS), &mut self.leaves);
         let count = (tree.len() / 2).next_power_of_two().min(LEAF_HINTS_MAX);
@@ -137,6 +144,8 @@ impl Replica {
         }
     }
 
+    /// The leaf that probably holds the items with this `order`. It also advances the prefetching by one
+    /// step.
     fn leaf_hint(&self, order: u64) -> Option<Address> {
         self.upcoming.step();
         let (hints, id) = &self.leaves;
@@ -206,6 +215,7 @@ impl Replica {
         !self.elements.is_empty() && self.elements.contains_key(&order(key))
     }
 
+    /// Updates `deadline_items` and `elements` for an item that changes from `old` to `new`.
     fn count_item(&mut self, order: u64, kind: Kind, old: &Item, new: &Item) {
         if kind == Kind::Deadline {
             self.deadline_items =

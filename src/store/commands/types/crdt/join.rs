@@ -8,12 +8,13 @@ use crate::commands::state::State;
 use quorate_core::base::NodeId;
 use smallvec::SmallVec;
 
-/// Gives `state` every write of `other`. Either may be arbitrarily old. The result is fit only for a new cluster.
+/// Gives `state` every write of `other`. Either may be arbitrarily old. The result must only be used to start
+/// a new cluster.
 pub(crate) fn join(state: &mut State, other: &State) {
     let Some(theirs) = other.crdt.as_ref().map(|replica| &replica.vector) else { return };
     with_replica(state, |replica, state| {
         // A merge can make writes. Make them as node 0, which does not exist, so that a replica that is
-        // merged later cannot hold other writes with the same dots.
+        // merged later cannot hold other writes with the same ids (dots).
         (replica.me, replica.is_admitted, replica.is_rebuilding) = (NodeId(0), None, false);
         for (name, item) in all_items(other) {
             let dots: SmallVec<[_; 2]> = item.dots().collect();

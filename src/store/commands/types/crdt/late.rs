@@ -1,9 +1,12 @@
 //! Resolves conflicts with *late* writes: the writes of a removed replica, for which the collection of
 //! tombstones has not waited.
 //!
+//! A *count* is the total of a *run*, which is a sequence of one replica's increments. A write that
+//! overwrites a counter *resets* the part of each run that it has seen. A *dot* identifies a write (`item`
+//! has the details).
+//!
 //! Some replicas may still have a tombstone that others have collected. Wherever that matters to a late
-//! write, the replica that merges it makes a corrective write, which brings the others to the same result
-//! (`item` explains counts and resets):
+//! write, the replica that merges it makes a corrective write, which brings the others to the same result:
 //!
 //! - A tombstone that defeats a late value, or resets a part of a late count, is written again.
 //! - A late count is overwritten if the tombstone that has reset its beginning is collected, because the rest
@@ -19,6 +22,7 @@ use quorate_core::wire::crdt::{Dot, VersionVector};
 pub(super) struct Conflict {
     name: Vec<u8>,
     dot: Dot,
+    /// Whether the version is a count whose beginning was reset by a tombstone that has been collected.
     has_lost_reset: bool,
 }
 

@@ -19,8 +19,8 @@ pub(super) struct MerkleTree {
     depth: u32,
     /// The tree levels below the root, one after another. Allocated by the first write, like `changed`.
     hashes: Vec<u64>,
-    /// When each leaf last changed, measured by the total of the replica's version vector. The number is
-    /// above the total before the change, and at most the total after it.
+    /// When each leaf last changed, measured by the total of the replica's version vector, which is its
+    /// number of writes. The value is above the total before the change, and at most the total after it.
     changed: Vec<u64>,
 }
 
@@ -40,7 +40,7 @@ impl MerkleTree {
     pub fn is_leaf_depth(&self, depth: u8) -> bool {
         self.depth <= u32::from(depth)
     }
-    /// The leaf of the items with this [`Key::order`].
+    /// The leaf of the items with this [`Key::order`], which is the hash of their key.
     pub fn leaf_of(&self, order: u64) -> u64 {
         order >> (Key::HASH_BITS - FANOUT_BITS * self.depth)
     }

@@ -4,7 +4,8 @@
 //! The replicated state is a hidden collection of *items* (`item`, `items`). An item is a string, a field, a
 //! member or a key's deadline. The ordinary records are a view of the items (`view`), so reads and replies
 //! use the ordinary code. A *dot* identifies a write by its replica and a counter, and a replica's version
-//! *vector* covers the dots that it has seen. A write is *stable* once all replicas have it.
+//! *vector* covers the dots that it has seen. A write is *stable* once all replicas have it. A *packet* is a
+//! message between the store and the protocol core, which passes packets between the replicas.
 //!
 //! - `commands`: runs a client's write on the view, then records it in the items and in an update for the
 //!   other replicas.
@@ -76,6 +77,8 @@ pub(crate) struct Replica {
     deadline_items: usize,
     /// Hints from `prefetch`: a leaf for each range of the keys' hashes, and the id of their collection.
     leaves: (Vec<pages::Hint>, u64),
+    /// The memory that `prefetch` has yet to load into the CPU cache. Each look-up of an item loads the next
+    /// part.
     upcoming: crate::table::prefetch::Upcoming,
     hidden: expiry::HiddenKeys,
     /// During a merge: the names of the items to restore, each with the dot of its tombstone.
@@ -87,11 +90,15 @@ pub(crate) struct Replica {
     pub(crate) is_rebuilding: bool,
     /// This replica's writes that are not yet sent: the vector before them, and their encoded changes.
     unsent: Option<(VersionVector, Vec<u8>)>,
+    /// The part of a repair that is running, if any.
     job: Option<repair::Job>,
     /// The last report that was sent to the protocol core. `boot` and `is_collecting` go into the next one.
     reported: Report,
+    /// The last `Control::Report` that was sent to the protocol core.
     reported_control: Option<StoreReport>,
+    /// The node's incarnation.
     boot: u64,
+    /// Whether the last collection of tombstones stopped at its limit, and has more to do.
     is_collecting: bool,
     /// The writes that were stable at the last complete tombstone collection since the node's start.
     collected: VersionVector,
@@ -105,6 +112,7 @@ pub(crate) struct Replica {
 pub(crate) struct Savepoint {
     clock: u64,
     vector: VersionVector,
+    /// The length of the encoded changes in `Replica::unsent`.
     unsent_bytes: Option<usize>,
 }
 
@@ -169,6 +177,8 @@ impl Replica {
         }
     }
 
+    /// Tells the protocol core whether this replica may write, and the earliest deadline of a hidden key, if
+    /// either has changed.
     fn report_control(&mut self, state: &State) {
         let report = StoreReport { is_admitted: self.is_admitted, first_expired: self.hidden.first() };
         if level::METERING <= state.level
@@ -207,6 +217,7 @@ fn with_replica<T>(state: &mut State, body: impl FnOnce(&mut Replica, &mut State
     Some(result)
 }
 
+/// Marks the replica as having lost its state. It may not write until the protocol core admits it.
 pub(crate) fn begin_rebuild(state: &mut State) {
     with_replica(state, |replica, state| {
         (replica.is_admitted, replica.is_rebuilding) = (Some(false), true);
@@ -228,8 +239,8 @@ pub(crate) fn end_entry(state: &mut State) {
     }
 }
 
-/// See `StateMachine::entry_time`. From feature level 4 on, the time may go back, so that the protocol core
-/// can correct a wrong clock.
+/// Sets and returns the time at which an entry with this timestamp runs (`StateMachine::entry_time`). From
+/// feature level 4 on, the time may go back, so that the protocol core can correct a wrong clock.
 #[inline(never)]
 pub(crate) fn entry_time(state: &mut State, previous: Stamp, timestamp: Stamp, level: u64) -> Stamp {
     state.level = level;
@@ -243,7 +254,7 @@ pub(crate) fn entry_time(state: &mut State, previous: Stamp, timestamp: Stamp, l
     state.now
 }
 
-/// Like `State::purge`.
+/// Removes up to `count` expired records like `State::purge`, and notes their expiry in the items.
 #[cold]
 pub(crate) fn purge(state: &mut State, count: usize) {
     let mut expired = Vec::new();
@@ -281,7 +292,7 @@ pub(crate) fn reload(state: &mut State) {
         let mut replica = Replica::load(state);
         replica.packets = old.packets;
         state.crdt = Some(replica);
-        // See `packets::apply_internal`.
+        // An eventual group keeps no routing state (see `packets::apply_internal`).
         state.routing = Default::default();
     }
 }

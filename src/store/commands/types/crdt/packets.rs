@@ -1,5 +1,8 @@
 //! Applies the log entries of an eventually consistent group that hold a packet from a peer or from the
 //! protocol core, instead of a client's commands.
+//!
+//! An *update* is a packet with a peer's recent writes. Each write is a *change* of one CRDT item (see
+//! `item`), and is identified by a *dot*, which is a replica and a counter.
 
 use super::item::{Change, Item, Kind, Name, Overwrite};
 use super::{Replica, Statistics, items, view, with_replica};
@@ -21,10 +24,11 @@ use quorate_resp::reply::{Version, Writer};
 const COLLECTED_MAX: usize = 1024;
 
 /// Applies a batch of an eventual group unless it holds a client's commands. Returns whether it did.
+/// `is_entry` says whether the batch comes from the log.
 ///
-/// The group keeps no fences (prefixes that it must refuse because another class owns them), because only one
-/// replica would get each. So it cannot prove that a prefix is unused either, and no class can be created
-/// within its prefix.
+/// A *fence* makes a group refuse a key prefix that another class owns. An eventual group acknowledges fences
+/// but keeps none, because only one replica would get each. So it cannot prove that a prefix is unused
+/// either, and no class can be created within its prefix.
 #[inline(never)]
 pub(crate) fn apply_internal(
     state: &mut State,
@@ -171,8 +175,8 @@ impl Replica {
         }
     }
 
-    /// Removes the tombstones that all replicas have (`stable`), each with the values that it shadows. No
-    /// client sees a difference.
+    /// Removes the tombstones that all replicas have (`stable`), each with the concurrent values that it
+    /// shadows (has won against). No client sees a difference.
     fn collect(&mut self, state: &mut State, stable: &VersionVector) {
         let due = stable.iter().flat_map(|last| self.tombstones.range(Dot { counter: 0, ..last }..=last));
         let due: Vec<(Dot, Box<[u8]>)> =
@@ -194,6 +198,7 @@ impl Replica {
         }
     }
 
+    /// The version vector of all writes that this replica has.
     pub(crate) fn writes(&self) -> VersionVector {
         self.vector.clone()
     }

@@ -1,8 +1,9 @@
 //! The store's part in a repair, by which a lagging eventually consistent replica fetches the writes that it
 //! lacks (`protocol::eventual::repair` has the steps).
 //!
-//! The store answers a peer's requests. It also stages the answers to its own replica's requests, and merges
-//! them once all have arrived. Reading and merging can take long, so they are [`Job`]s, which run in steps
+//! The store answers a peer's requests. It also *stages* the answers to its own replica's requests, that is,
+//! stores them unmerged, and merges them once all have arrived. An answer holds *changes*, each of which is
+//! one version of a CRDT item. Reading and merging can take long, so they are [`Job`]s, which run in steps
 //! between two log entries.
 
 use super::item::{Change, Item, put_bytes, take_bytes};
@@ -27,10 +28,12 @@ pub(super) enum Job {
 /// The state of an answer to a `ChangeRequest` while its changes are being read.
 pub(super) struct Answer {
     id: RequestId,
+    /// Whether this is the first answer of the repair. The peer then discards any answers that it has staged.
     is_first: bool,
-    /// Whether the answer begins a round of the repair other than the first. Only such an answer can end the
-    /// repair.
+    /// Whether the request asks, from their start, for the leaves that have changed since the repair's
+    /// previous round. Only such an answer can end the repair, and only if it holds all of those changes.
     may_be_last: bool,
+    /// The writes that the peer already has.
     known: VersionVector,
     bytes_max: usize,
     /// The number of answers that may follow this one. No entry runs between them, so all show the same
@@ -38,7 +41,7 @@ pub(super) struct Answer {
     further: u64,
     /// The remaining leaves of the Merkle tree, in reverse order.
     leaves: Vec<u16>,
-    /// The position of the next item, or `None` at the start of a leaf.
+    /// The index of the next item in the tree of all items, or `None` at the start of a leaf.
     rank: Option<usize>,
     /// The last version that this answer or the previous one holds.
     cursor: Cursor,
@@ -77,7 +80,8 @@ pub(super) struct Merge {
     vector: VersionVector,
     changes: Vec<u8>,
     done: usize,
-    /// Set if the source is a removed replica (see `late`).
+    /// Set if the source is a removed replica. It collects the versions that need a corrective write (see
+    /// `late`).
     conflicts: Option<Vec<late::Conflict>>,
 }
 
@@ -126,6 +130,8 @@ impl Replica {
         };
     }
 
+    /// The upper 32 bits of the request's `bytes_max` hold the number of further answers that the peer
+    /// accepts, and the lower 32 bits the size limit of each.
     fn begin_answer(&self, request: ChangeRequest<'_>) -> Answer {
         let ChangeRequest { id, is_first, bytes_max, known, scope, cursor } = request;
         let further = (bytes_max >> 32).min(ChangeRequest::ANSWERS_MAX - 1);
@@ -210,6 +216,8 @@ impl Replica {
         true
     }
 
+    /// Moves the next staged answer into `merge`. If there is none, it completes the repair and returns
+    /// false.
     fn take_staged(&mut self, state: &mut State, merge: &mut Merge) -> bool {
         let first = items::reader(state).tree(STAGED).at(0).and_then(|entry| Message::decode(entry.value));
         let Some(Message::Changes(Changes { vector, changes, .. })) = first else {

@@ -37,7 +37,8 @@ pub(super) fn update(replica: &mut Replica, state: &mut State, name: Name<'_>, o
     }
 }
 
-/// Gives a hidden key its record back, unless its deadline has passed.
+/// Gives a hidden key, which has lost its record by expiring on this replica, its record back, unless its
+/// deadline has passed.
 pub(super) fn rebuild(replica: &Replica, state: &mut State, key: &[u8]) {
     let (deadline, name) = (deadline(state, key), Name::of(key, Kind::String));
     if deadline != Stamp::ZERO && deadline <= state.now {
@@ -100,7 +101,7 @@ pub(super) fn deadline(state: &State, key: &[u8]) -> Stamp {
     deadline_and_dot(state, key).map_or(Stamp::ZERO, |(deadline, _)| deadline)
 }
 
-/// Like `deadline`, with the dot of the write that has set it.
+/// Like `deadline`, with the id (dot) of the write that has set it.
 pub(super) fn deadline_and_dot(state: &State, key: &[u8]) -> Option<(Stamp, Dot)> {
     let item = items::get(state, Name::of(key, Kind::Deadline));
     let last = item.values().into_iter().next()?;
@@ -112,6 +113,7 @@ pub(super) fn deadline_and_dot(state: &State, key: &[u8]) -> Option<(Stamp, Dot)
     Some((Stamp(u64::from_le_bytes(last.value()?.try_into().ok()?)), last.dot))
 }
 
+/// Puts a string, a field or a member into the key's record.
 pub(super) fn show(state: &mut State, Name { key, kind, element }: Name<'_>, value: &[u8]) {
     match kind {
         Kind::String => {
@@ -124,6 +126,7 @@ pub(super) fn show(state: &mut State, Name { key, kind, element }: Name<'_>, val
     }
 }
 
+/// Removes a string, a field or a member from the key's record.
 fn hide(state: &mut State, Name { key, kind, element }: Name<'_>) {
     match kind {
         Kind::String => {

@@ -1,12 +1,13 @@
 //! Stores, reads and enforces the expiry deadlines of hash fields.
 //!
-//! A hash with deadlines is a collection, whatever its size. Beside its fields it has two more trees, and its
-//! metadata summarises them ([`FieldDeadlines`]):
+//! A hash with deadlines is a collection (a set of paged B+ trees), whatever its size. Beside its fields it
+//! has two more trees, and its metadata summarises them ([`FieldDeadlines`]):
 //!
 //! ```text
 //! BY_NAME   hashed name -> deadline u64
 //! BY_TIME   (deadline, name) -> nothing
 //! ```
+//!
 //! Like a key, a field is invisible from the first log entry whose timestamp has reached its deadline, and
 //! [`purge`] frees it in bounded steps. Changing a limit of this module needs a new feature level.
 
@@ -120,6 +121,7 @@ pub(super) fn change(editor: &mut Editor<'_>, key: Key<'_>, from: Stamp, to: Sta
     update_meta(editor);
 }
 
+/// Stores the earliest deadline in the metadata, and also the latest if every field has a deadline.
 fn update_meta(editor: &mut Editor<'_>) {
     let (reader, by_time) = (editor.read(), editor.read().tree(BY_TIME));
     let at = |rank| by_time.at(rank).map(|entry| Stamp(entry.key.order));

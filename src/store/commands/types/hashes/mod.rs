@@ -31,6 +31,7 @@ use quorate_resp::batch::Args;
 use quorate_resp::events::Class;
 use writer::{Expiry, Writer};
 
+/// The number of the collection's tree that holds the fields.
 const FIELDS: usize = 0;
 
 /// A read-only view of a hash in any form. It hides expired fields.
@@ -113,7 +114,8 @@ pub(crate) fn read<'s>(state: &'s State, key: &[u8]) -> Result<Option<Hash<'s>>,
     state.look(key).map(hash).transpose()
 }
 
-/// Like `pass::each`, for a key that holds a hash or nothing.
+/// Calls `visit` with the hash at `key` and each item, until it returns false. Like `pass::each`, it lets the
+/// table evict pages between the calls. The key must hold a hash or nothing.
 fn each<T>(
     state: &mut State,
     key: &[u8],

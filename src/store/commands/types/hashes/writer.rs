@@ -1,4 +1,4 @@
-//! [`Writer`]: changes a hash in any of its storage forms, and converts it to another form when needed.
+//! [`Writer`]: changes a hash in any of its storage forms, and converts it to another form when needed. A small hash is one record (`Fields`). A large one is a collection, which is a tree of pages (`Paged`), and so is one whose fields have deadlines (`Expiring`).
 
 use super::deadlines::{self, Expiring};
 use super::{FIELDS, Hash};
@@ -169,6 +169,7 @@ impl<'k> Writer<'k> {
         Editor::reopen(state, self.record, Type::Hash)
     }
 
+    /// Converts the hash to the form in which fields can have deadlines.
     fn allow_deadlines(&mut self, state: &mut State) {
         if self.form == Form::Fields && self.record.find(&state.table).is_some() {
             self.convert(state);

@@ -1,7 +1,8 @@
-//! [`AmbiguousName`]: tells an unquoted name in a filter from a condition with an unknown operator.
+//! [`AmbiguousName`]: tells an unquoted name in a JSONPath filter from a condition with an unknown operator.
 //!
-//! A name may contain signs, so `@.id%2==0` parses like `@.sha-256=="x"`. Programs rely on the latter, so the document decides.
-//! Changing these rules needs a new feature level.
+//! A name may contain the signs `+-/%^`, so the unsupported arithmetic in `@.id%2==0` parses as a name, just
+//! as in `@.sha-256=="x"`. Programs rely on the latter, so the member names in the document decide which is
+//! meant. Changing these rules needs a new feature level.
 
 use super::value::Json;
 use crate::error::CommandError;
@@ -28,7 +29,8 @@ impl AmbiguousName {
         self.ends.iter().any(|at| self.name[*at..].starts_with(['+', '/', '%', '^']))
     }
 
-    /// Refuses it if no member of the document has this name, but one has its beginning. Returns the number of visits.
+    /// Fails if no member of the document has this name, but one is named like the part before a sign.
+    /// Returns the number of values visited.
     pub fn check_in(&self, root: &Json) -> Result<usize, CommandError> {
         let (mut open, mut visits) = (vec![root], 0);
         let mut is_condition = false;

@@ -38,12 +38,14 @@ pub(crate) struct Indexing {
 pub(super) struct Cost {
     level: u64,
     pub indexing: Indexing,
+    /// The number of values that paths have visited.
     pub visits: usize,
     /// The bytes of text that were put into documents, counting every copy.
     pub added_bytes: usize,
     /// The bytes of the stored documents that were parsed.
     parsed_bytes: usize,
-    /// Invariant: 0 below `level::METERING`.
+    /// All work other than parsing stored documents and visiting values. Invariant: 0 below
+    /// `level::METERING`.
     other_work: usize,
 }
 
@@ -73,8 +75,9 @@ impl Cost {
         self.add(PATH_BYTE_WORK * text.len());
         Path::parse(text, self.level)
     }
-    /// Parses the path of a write. Like `parse_path`, but feature level 5 refuses a path that would change
-    /// every value because of a misread filter. Later levels have `AmbiguousName` instead.
+    /// Parses the path of a write. Like `parse_path`, but feature level 5 refuses a negated filter whose
+    /// unknown operator was read as part of a name, because it would select and change every value. Later
+    /// levels have `AmbiguousName` instead.
     pub fn parse_target(&mut self, text: &[u8]) -> Result<Path, CommandError> {
         let path = self.parse_path(text)?;
         if path.dialect == Dialect::Level3
@@ -88,6 +91,7 @@ impl Cost {
         }
         Ok(path)
     }
+    /// Whether this feature level still accepts syntax that only level 3 parses.
     pub fn accepts_level_3(&self) -> bool {
         syntax::accepts_level_3(self.level)
     }

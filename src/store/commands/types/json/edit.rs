@@ -91,6 +91,8 @@ impl Edit {
     }
 }
 
+/// Parses the edit, applies it to each value that the path selects, stores the document if it has changed,
+/// and replies. A legacy path (one without a leading `$`) gets only the last result.
 pub(super) fn run(
     state: &mut State,
     (op, key): (Op, &[u8]),

@@ -39,6 +39,7 @@ impl Values<'_> {
     }
 }
 
+/// Chains two slices, of which one is empty, so that both arms of a `match` return the same iterator type.
 fn either<'a>(values: &'a [Json], references: &'a [&'a Json]) -> impl Iterator<Item = &'a Json> {
     values.iter().chain(references.iter().copied())
 }
@@ -58,6 +59,7 @@ fn all<T>(
 }
 
 impl<'a> Walk<'a, '_> {
+    /// Whether the filter accepts the value `current`, which is `@` in the path.
     pub fn holds(&mut self, filter: &Filter, current: &'a Json) -> Result<bool, TooCostly> {
         self.count(usize::from(!matches!(filter, Filter::Not(_))))?;
         match filter {

@@ -1,4 +1,5 @@
-//! Level 5 answers what level 4 accepts as level 4 does, and the rest of level 3's syntax as level 3 does. Level 6 refuses the latter.
+//! Tests that JSON commands agree across feature levels. Level 5 gives the result of level 4 for syntax that
+//! level 4 accepts, and the result of level 3 for the rest of level 3's syntax. Level 6 refuses that rest.
 
 use super::Path;
 use super::tests::{DOCUMENT, ask, damaged_path, random_path, store_at, text_of};
@@ -29,7 +30,8 @@ fn generated_commands_get_the_result_of_level_4_or_else_of_level_3() {
             ask(store, &["JSON.SET", "d", "$", &document]);
             (ask(store, &argv), text_of(store))
         });
-        // A path that both levels parse keeps the matches of level 4, and so the errors that follow from them.
+        // If both levels parse a path, level 5 selects the same values as level 4, and so gives the same
+        // errors.
         let matches = |level| {
             let root = super::Json::parse(document.as_bytes()).unwrap();
             let found = Path::parse(path.as_bytes(), level).ok()?.select_counted(&root, &mut 0)?;

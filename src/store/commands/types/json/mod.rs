@@ -125,7 +125,8 @@ fn joined<'a>(table: &'a Table, value: Value<'a>) -> Cow<'a, [u8]> {
     }
 }
 
-/// Parses the optional path in the last argument. The default is the root, as a legacy path.
+/// Parses the optional path in the last argument. The default is the root as a legacy path (one without a
+/// leading `$`), which is `.`.
 fn last_path(mut args: Args<'_>, op: Op, cost: &mut Cost) -> Result<Path, CommandError> {
     match (args.next(), args.next()) {
         (text, None) if op.is_read() => cost.parse_path(text.unwrap_or(b".")),

@@ -37,8 +37,10 @@ const SYMBOLS: [(&str, Operator, bool); 6] = [
     (">", Operator::Greater, false),
 ];
 
+/// The segments of a path, and the names in its filters that may be conditions with an unknown operator.
 pub(super) type ParsedPath = Parsed<(Vec<Segment>, Vec<AmbiguousName>)>;
 
+/// `is_legacy` says that the path has no leading `$`.
 pub(super) fn parse(text: &str, dialect: Dialect, is_legacy: bool) -> ParsedPath {
     let is_redis = dialect == Dialect::Redis;
     let mut parser = Parser {
@@ -66,6 +68,7 @@ pub(super) fn too_deep() -> String {
     format!("brackets and parentheses are nested deeper than {PATH_DEPTH_MAX} levels")
 }
 
+/// The operator that a word names, and whether it is negated.
 pub(super) fn word_operator(word: &str) -> Option<(Operator, bool)> {
     Some(match word {
         "in" | "nin" => (Operator::In, word == "nin"),
@@ -90,10 +93,12 @@ fn negated_if(is_negated: bool, filter: Filter) -> Filter {
 }
 
 struct Parser<'t> {
+    /// The length of the whole path.
     len: usize,
     rest: &'t str,
     /// The number of open brackets, braces and parentheses.
     depth: usize,
+    /// Whether the dialect is `Dialect::Redis`.
     is_redis: bool,
     /// Whether the last query had whitespace after a dot. Level 3 allows that only in an operand of a
     /// comparison.
@@ -216,6 +221,7 @@ impl<'t> Parser<'t> {
         Ok(negated_if(is_negated != negates, Filter::Compare(left, operator, right)))
     }
 
+    /// Parses an operator if one comes next, and returns it with whether it is negated.
     fn operator(&mut self) -> Parsed<Option<(Operator, bool)>> {
         if let Some((_, operator, negates)) = SYMBOLS.into_iter().find(|(symbol, ..)| self.take(symbol)) {
             return Ok(Some((operator, negates)));
@@ -408,6 +414,7 @@ impl<'t> Parser<'t> {
         Ok(items)
     }
 
+    /// The letters, digits and underscores that come next. They are not consumed.
     fn word(&self) -> &'t str {
         self.rest.split(|c| !is_word_char(c)).next().unwrap_or_default()
     }
@@ -437,6 +444,7 @@ impl<'t> Parser<'t> {
     fn expected(&self, what: &str) -> String {
         format!("expected {what} at offset {}", self.len - self.rest.len())
     }
+    /// Fails if `holds` is false and the dialect is `Level3`. The other dialect is more lenient.
     fn require_at_level_3(&self, holds: bool) -> Parsed<()> {
         if holds || self.is_redis { Ok(()) } else { Err(self.expected("the syntax of RFC 9535")) }
     }

@@ -99,7 +99,7 @@ impl Path {
         }
         Ok(path)
     }
-    /// A path of a search schema, `RETURN` or `LOAD`. There `$a` means `$.a`.
+    /// Parses a path of a search schema, `RETURN` or `LOAD`. There `$a` means `$.a`.
     pub fn of_attribute(text: &[u8], level: u64) -> Result<Path, CommandError> {
         Path::new(text, level, !text.starts_with(b"$"))
     }

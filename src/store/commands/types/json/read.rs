@@ -1,4 +1,5 @@
-//! The JSON commands that only read documents.
+//! The JSON commands that only read documents. A *legacy* path lacks the leading `$`, and gives one value
+//! instead of an array of all matches.
 
 use super::value::{Style, Text};
 use super::{Cost, Dialect, Json, Path, last_path, load, no_key, no_path, parse_stored, stored};
@@ -62,6 +63,7 @@ pub(super) fn run(
     Ok(())
 }
 
+/// Replies with the type, the length or the member names of one value, as `op` asks.
 fn describe(op: Op, value: &Json, reply: &mut Reply<'_>) {
     match (op, value) {
         (Op::JsonType, _) => reply.bulk(value.type_name().as_bytes()),

@@ -1,5 +1,8 @@
 //! Finds the value at a path of names and indexes in the stored text of a JSON document, without parsing it.
 //! This relies on the text being compact, and on each name having only one spelling.
+//!
+//! The chunks of a large text are divided into *blocks*. A cached *summary* of a block's brackets and commas
+//! lets later scans skip the block without reading it.
 
 use super::path::{Segment, Selector};
 use super::value::Json;
@@ -14,7 +17,8 @@ const BLOCK_BYTES: usize = 2048;
 pub(super) enum Target {
     /// An existing value. `item` is where its element or member begins, including a member's name.
     Value { item: usize, value: Range<usize>, children: usize },
-    /// Only the last name is missing. Its object closes at `end`.
+    /// Only the last name is missing. Its object closes at `end`. `label` is the name in quotes, followed by
+    /// a colon.
     NewMember { end: usize, label: String },
 }
 
@@ -137,6 +141,7 @@ impl<'a> Scan<'a> {
         Some((last + 1, commas + usize::from(at + 1 < last)))
     }
 
+    /// The position of an element of the array that begins at `array`. A negative index counts from the end.
     fn element(&mut self, array: usize, index: i64) -> Option<usize> {
         let index = if index < 0 { index + self.measure(array)?.1 as i64 } else { index };
         match usize::try_from(index).ok()? {

@@ -23,6 +23,7 @@ impl From<TooCostly> for CommandError {
 
 /// A value, and the index of its entry in `Selection::trail`.
 type Node<'a> = (&'a Json, u32);
+/// The index in `Selection::trail` that stands for the value at which the path begins.
 const ROOT: u32 = u32::MAX;
 
 /// The values that a path selects, in the order that RFC 9535 defines.
@@ -66,6 +67,7 @@ impl<'a> Selection<'a> {
 /// For each selected value, the positions that lead to it from the root.
 pub(super) struct Locations {
     positions: Vec<u32>,
+    /// Where each location begins in `positions`, followed by the end of the last.
     bounds: Vec<usize>,
 }
 
@@ -105,6 +107,7 @@ pub(super) fn count(visits: &mut usize, more: usize) -> Result<(), TooCostly> {
     if *visits <= VISITS_MAX { Ok(()) } else { Err(TooCostly) }
 }
 
+/// The state of one evaluation of a path.
 pub(super) struct Walk<'a, 'v> {
     pub root: &'a Json,
     pub dialect: Dialect,
@@ -197,6 +200,7 @@ impl<'a> Walk<'a, '_> {
         Ok((0..count).map(move |index| (first + index * step) as usize))
     }
 
+    /// Counts the visit of the child at position `at`, and adds it to the trail.
     fn step(&mut self, parent: Node<'a>, at: usize, child: &'a Json) -> Result<Node<'a>, TooCostly> {
         self.count(1)?;
         self.trail.push((parent.1, at as u32));

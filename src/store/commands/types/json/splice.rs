@@ -17,6 +17,7 @@ use quorate_resp::blob::Reference;
 use quorate_resp::events::Class;
 use std::ops::Range;
 
+/// The result of an edit, or `Ok(None)` if the command must edit the parsed document instead.
 type Spliced<T> = Result<Option<T>, CommandError>;
 
 /// A byte range of the stored text, and its replacement.
@@ -42,7 +43,7 @@ fn extend(scan: &Scan<'_>, end: usize, items: &str) -> Edit {
 }
 
 impl Site<'_> {
-    /// Returns whether the value was written.
+    /// Sets or merges the value at the path, as `mode` says. Returns whether the value was written.
     pub fn put(self, new: &Json, mode: Mode, event: &'static str) -> Spliced<bool> {
         if self.path.is_root() {
             return Ok(None);
@@ -64,7 +65,7 @@ impl Site<'_> {
         })
     }
 
-    /// Returns the new length.
+    /// Appends values to the array at the path, and returns its new length.
     pub fn append(self, new: &[Json]) -> Spliced<usize> {
         let Some(depth) = new.iter().map(Json::depth).max() else { return Ok(None) };
         self.change(1 + depth, "json.arrappend", |scan, target, _| match target {
@@ -76,7 +77,7 @@ impl Site<'_> {
         })
     }
 
-    /// Returns the sum.
+    /// Adds to the number at the path, and returns the sum.
     pub fn increment(self, by: &Json) -> Spliced<Json> {
         self.change(0, "json.numincrby", |scan, target, cost| {
             let Target::Value { value, children: 0, .. } = target else { return None };
@@ -107,7 +108,9 @@ impl Site<'_> {
         })
     }
 
-    /// Applies the edit that `decide` returns. `depth` is the nesting depth of the inserted text.
+    /// Scans to the path's target, and calls `decide`, which returns the edit to apply, if any, and the
+    /// command's result. If `decide` returns `None`, so does this. `depth` is the nesting depth of the
+    /// inserted text.
     fn change<T>(
         self,
         depth: usize,

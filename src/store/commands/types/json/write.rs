@@ -171,9 +171,13 @@ struct Rewrite {
     parsed: Option<Json>,
     /// The stored document, if the paths are resolved in it instead of in `parsed`.
     original: Option<Json>,
+    /// Whether any value has been written.
     is_changed: bool,
+    /// Whether a change could not write all the places that its path selects. The reply is then null.
     has_skipped: bool,
+    /// The bytes added since the document's size was last checked.
     unmeasured_bytes: usize,
+    /// The text to store. It is set by the last change.
     text: Vec<u8>,
 }
 
@@ -351,7 +355,8 @@ pub(super) fn outermost(mut locations: Vec<&[u32]>) -> Vec<&[u32]> {
     locations
 }
 
-/// Returns whether the value was written anywhere.
+/// Sets or merges `value` at each place that the path selects, or adds a member if it selects none. Returns
+/// whether the value was written anywhere.
 fn put(
     document: &mut Option<Json>,
     path: &Path,
@@ -375,8 +380,8 @@ fn put(
     match mode {
         Mode::IfPresent if locations.is_empty() => return Ok(false),
         Mode::Merge if is_level_3 && value == Json::Null => _ = remove(root, locations),
-        // At feature level 3 a `null` patch deletes, so the reply is OK even where level 4 refuses to add a
-        // value.
+        // At feature level 3 a `null` patch deletes. So at the levels that accept its syntax, the reply is OK
+        // even where level 4 refuses to add a value.
         Mode::Merge if locations.is_empty() && value == Json::Null && cost.accepts_level_3() => {
             let is_set = add(root, path, value, cost).unwrap_or(true) || new_member(path).is_none();
             return Ok(count(&mut cost.visits, 0).map(|()| is_set)?);
@@ -576,6 +581,7 @@ fn is_integer_array(value: Option<&Json>) -> bool {
         .is_some_and(|elements| elements.iter().all(|element| element.as_integer().is_some()))
 }
 
+/// Adds two numbers. With `is_exact`, two integers are added as integers. Otherwise the sum is a float.
 pub(super) fn sum(left: &Json, right: &Json, is_exact: bool) -> Result<Json, CommandError> {
     if is_exact && let (Some(left), Some(right)) = (left.as_integer(), right.as_integer()) {
         return Json::of_integer(left + right).ok_or(CommandError::IncrementOverflow);

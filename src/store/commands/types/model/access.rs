@@ -1,4 +1,5 @@
-//! Loads and saves a model and its rounds.
+//! Loads and saves a model for distributed training, and its rounds. In a *round*, each worker pushes one
+//! vector, and the vectors are then aggregated.
 
 use super::error::ModelError;
 use crate::commands::state::State;
@@ -77,6 +78,7 @@ pub(crate) struct Round {
     pub workers: Vec<Contribution>,
 }
 
+/// One worker's part in a round.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub(crate) struct Contribution {
     /// Identifies the vector that the worker pushed for this round. A late vector is aggregated in a later
@@ -85,7 +87,10 @@ pub(crate) struct Contribution {
     /// How many rounds late the worker's vector in this round was. `None` if the worker has no vector in this
     /// round.
     pub lag: Option<u8>,
+    /// How far the worker's vector lies from the aggregate. It is set when the round is aggregated, like
+    /// `weight`.
     pub distance: f64,
+    /// The weight that the aggregation has given the worker's vector.
     pub weight: f64,
 }
 

@@ -1,6 +1,8 @@
-//! Aggregates closed rounds in steps: runs the rule, stores the aggregate and the next parameters, and frees what is no longer retained.
+//! Aggregates a model's closed rounds in steps: combines the workers' vectors by the model's rule, stores the
+//! aggregate and the next parameters, and frees what is no longer retained.
 //!
-//! No command runs between the steps of a [`Job`], so the model cannot change under it.
+//! No command runs between the steps of a [`Job`], so the model cannot change under it. Work is estimated in
+//! *pairs*, that is, comparisons of two values.
 
 use super::access::Round;
 use super::push::now;
@@ -24,7 +26,9 @@ const INLINE_WORK_MAX: u64 = 8 << 20;
 /// comparing `STORING_PAIRS` pairs of values.
 const SELECTION_COORDINATES: u64 = 2048;
 const STORING_PAIRS: u64 = 64;
+/// The pairs that one unit of the method's `search_work` is worth.
 const PAIRS_PER_SEARCH_WORK: u64 = 8;
+/// The pairs in one unit of an entry's work.
 const PAIRS_PER_WORK: u64 = 64;
 const PUBLISHED_KEY_BYTES_MAX: usize = 256;
 
@@ -32,6 +36,7 @@ const PUBLISHED_KEY_BYTES_MAX: usize = 256;
 #[derive(Default)]
 pub(crate) struct Progress {
     job: Option<Box<Job>>,
+    /// The queue through which fault detection receives each aggregated round's distances and weights.
     pub(crate) rounds: Option<Queue<detect::Round>>,
 }
 
@@ -60,6 +65,7 @@ struct Job {
     key: Vec<u8>,
     model: Model,
     round: Round,
+    /// The workers that have a vector in the round.
     members: Vec<usize>,
     phase: Phase,
 }
@@ -117,6 +123,7 @@ fn begin_due(state: &mut State) -> Option<Box<Job>> {
     job.map(Box::new)
 }
 
+/// Estimates the work, in pairs, of aggregating one round with this many coordinates.
 fn round_pairs(settings: &Settings, coordinates: usize) -> u64 {
     ((settings.workers as u64).pow(2) + STORING_PAIRS) * (coordinates as u64 + SELECTION_COORDINATES)
         + PAIRS_PER_SEARCH_WORK * settings.method.search_work(settings.workers)
@@ -157,7 +164,8 @@ impl Job {
         Some(Job { key: key.to_vec(), model, round, members, phase })
     }
 
-    /// Returns true after the last step. A step reads before it changes anything, so it can be repeated after a damaged value.
+    /// Does one step, and returns true after the last. A step reads before it changes anything, so it can be
+    /// repeated if it finds a value on disk damaged.
     fn step(&mut self, state: &mut State) -> bool {
         let Job { key, model, round, members, phase } = self;
         let number = model.aggregated;
@@ -195,6 +203,8 @@ impl Job {
     }
 }
 
+/// Passes the next range of coordinates of all vectors to the aggregation. Returns the outcome once that is
+/// complete.
 fn aggregate_window(
     state: &State,
     key: &[u8],

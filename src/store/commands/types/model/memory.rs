@@ -1,4 +1,5 @@
-//! The memory that a model reserves, and the admission of models and vectors from feature level 4 on.
+//! Checks the memory limits for new models and vectors, from feature level 4 on. A model reserves the memory
+//! for its open and retained rounds when it is created.
 
 use crate::commands::state::State;
 use crate::commands::state::memory::Limit;
@@ -25,7 +26,7 @@ pub(super) fn admit_model(state: &State, bytes: u64) -> Outcome {
 
 /// Fails if a vector has neither reserved nor free memory. `is_early` says that its round is not open yet.
 pub(super) fn admit_vector(state: &State, settings: &Settings, is_early: bool) -> Outcome {
-    // The chunks of a staged vector count already.
+    // The chunks of an uploaded vector are already counted.
     let growth = if state.entry.staged.is_some() { FIELD_BYTES } else { settings.vector_bytes() };
     let refuses = |limit: Limit| (is_early || !limit.covers_models()) && limit.free(state.level) < growth;
     if state.entry.memory_max != 0 && level::METERING <= state.level && state.find_limit(refuses).is_some() {

@@ -1,11 +1,17 @@
-//! Models: keys that collect one vector per worker and round, aggregate them robustly, and apply the aggregates to parameters.
+//! Models: keys for distributed training. In each *round*, every *worker* pushes one vector, such as a
+//! gradient. The model aggregates them by a *rule* that tolerates faulty workers, and applies the aggregate
+//! to its parameters.
 //!
-//! - `options` parses `MODEL.CREATE`, `push` adds vectors and closes rounds, and `read` answers the three reads.
-//! - `job` aggregates a closed round in steps. A small round is aggregated within the command that closes it. Any other becomes the
-//!   entry's work (`StateMachine::has_work`), so it is complete before the next entry, read, snapshot or digest.
-//! - `table::model` has the fields of the record, and `vectors` stores the vectors. `memory` reserves space for them.
+//! - `options` parses `MODEL.CREATE`, `push` adds vectors and closes rounds, and `read` answers the three
+//!   reads.
+//! - `job` aggregates a closed round in steps. A small round is aggregated within the command that closes it.
+//!   Any other becomes the entry's work (`StateMachine::has_work`), so it is complete before the next entry,
+//!   read, snapshot or digest.
+//! - `table::model` has the fields of the record, and `vectors` stores the vectors. `memory` reserves space
+//!   for them.
 //!
-//! The limits and error texts of this module are replicated behaviour. Changing one needs a new feature level.
+//! The limits and error texts of this module are replicated behaviour. Changing one needs a new feature
+//! level.
 
 mod access;
 mod error;

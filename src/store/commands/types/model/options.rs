@@ -46,6 +46,7 @@ pub(super) fn parse<'a, const N: usize>(
     parse_first(args, &names)
 }
 
+/// Like `parse`, but `names` may have fewer than `N` options.
 fn parse_first<'a, const N: usize>(
     mut args: Args<'a>,
     names: &[&'static str],
@@ -131,6 +132,7 @@ pub(super) fn create(state: &mut State, key: &[u8], args: Args<'_>) -> Outcome {
 /// Below feature level 4, a model may use only this many rules from the start of [`Rule::ALL`].
 const FIRST_RULES: usize = 8;
 
+/// `has_all` says whether the feature level allows all rules.
 fn rule_named(name: &[u8], has_all: bool) -> Result<Rule, ModelError> {
     let count = if has_all { Rule::ALL.len() } else { FIRST_RULES };
     let known = || Rule::ALL.map(Rule::name)[..count].join(", ");

@@ -1,4 +1,5 @@
-//! `MODEL.PUSH`, `MODEL.CLOSE`, and the closing of rounds.
+//! `MODEL.PUSH`, `MODEL.CLOSE`, and the closing of rounds. A model collects one vector from each worker per
+//! *round*, and its rounds close in order.
 
 use super::error::ModelError;
 use super::vectors::{self, Vector};
@@ -13,7 +14,7 @@ use quorate_core::limits::is_client;
 use quorate_learn::aggregate::Error::TooFew;
 use quorate_resp::batch::Args;
 
-/// The timer of a model with a closed round that is not yet aggregated.
+/// A timer value that is always due. A model has it while a closed round is not yet aggregated.
 const AT_ONCE: Stamp = Stamp(1);
 
 /// The timestamp of the current log entry, but at least 1, because zero means that a time is unset.
@@ -27,6 +28,8 @@ pub(super) fn native_client(state: &State) -> Option<NodeId> {
     Some(sender_of(state.group, state.entry.origin.node)).filter(|node| is_client(*node))
 }
 
+/// Runs `MODEL.PUSH`. A vector for a round that has closed is counted in the open round, if it is at most
+/// `staleness` rounds late. Pushing the same vector again has no effect.
 pub(super) fn push(state: &mut State, key: &[u8], mut args: Args<'_>) -> Outcome {
     let mut model = Model::load(state, key)?;
     let (settings, open) = (model.settings, model.open);

@@ -98,6 +98,8 @@ pub(super) fn put_built(state: &mut State, key: &[u8], vector: Vector, builder: 
     state.put_object_field(key, Kind::Model, &vector.name(), &stored);
 }
 
+/// Removes a vector. The chunks of an input or a velocity get no grace period, because no client can be
+/// reading them.
 pub(super) fn remove(state: &mut State, key: &[u8], vector: Vector) {
     let Some(stored) = field(state, key, &vector.name()) else { return };
     let chunks = Reference::parse(stored).map_or(0, Reference::count);

@@ -82,8 +82,10 @@ pub(crate) struct Source<'k> {
 #[derive(Clone, Copy)]
 struct Part<'s> {
     members: Tree<'s>,
+    /// The window's range of hashes.
     orders: &'s Range<u64>,
     weight: f64,
+    /// The source's `Source::id`.
     id: usize,
 }
 
@@ -140,6 +142,7 @@ pub(crate) struct Combination<'k> {
     aggregate: Aggregate,
     /// Never empty.
     sources: Vec<Source<'k>>,
+    /// The number of windows.
     windows: u64,
 }
 
@@ -174,7 +177,8 @@ impl<'k> Combination<'k> {
         members
     }
 
-    /// Replaces a key with the result, and returns its number of members.
+    /// Replaces a key with the result, and returns its number of members. A large result is computed twice,
+    /// and stored in batches (see `result`).
     pub fn store(
         &self,
         state: &mut State,
@@ -268,6 +272,7 @@ struct Effort {
 }
 
 impl Effort {
+    /// Adds the work of a difference to the counts, once all windows are done.
     fn add_subtractions(&mut self, sources: &[Source<'_>], level: u64) {
         let mut left = sources[0].len;
         for (other, (removed, name_bytes)) in sources[1..].iter().zip(&self.subtractions) {

@@ -19,6 +19,7 @@ use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use quorate_resp::events::Class;
 
+/// The number of a set's only tree.
 const MEMBERS: usize = 0;
 
 /// Runs a set command.

@@ -24,9 +24,11 @@ const MEASURED_MEMBERS: usize = 128;
 /// The bytes that a member counts in a batch in addition to its name. This is also its minimum cost in a
 /// reply.
 const ITEM_BYTES: usize = 24;
-/// Batches shape the trees of a sorted set, so changing this or the next limit needs a new feature level.
+/// The size limit of a batch. Batches shape the trees of a sorted set, so changing this or the next limit
+/// needs a new feature level.
 const BATCH_BYTES_MAX: usize = 16 << 20;
-/// Each batch of a sorted set rewrites most pages of one tree, so the writes to disk grow with the square of this.
+/// The most bytes of a sorted set's members that one command may store or remove. Each batch rewrites most
+/// pages of one tree, so the writes to disk grow with the square of this.
 const REORDERED_BYTES_MAX: u64 = 256 << 20;
 
 /// Copies of members with their scores.

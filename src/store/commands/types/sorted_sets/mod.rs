@@ -23,7 +23,8 @@ use std::ops::Range;
 
 /// The key is the hashed member, and the value is the score.
 const MEMBERS: usize = 0;
-/// The key is the score's order and the member, and the value is empty.
+/// The key is the score, as an integer that sorts the same way (`score::order`), and the member. The value is
+/// empty.
 pub(super) const SCORES: usize = 1;
 
 /// Runs a sorted-set command. A blocking command does not wait here.
@@ -268,7 +269,8 @@ fn zrank(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Ou
 /// How popped members and their scores appear in a reply.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Shape {
-    /// Within an array that the caller has begun.
+    /// Without a header, inside an array that the caller has begun. `Flat` is one array of members and
+    /// scores, and `Nested` an array of pairs.
     Bare,
     Flat,
     Nested,

@@ -1,4 +1,5 @@
-//! Commands on a range of a sorted set. Every range, whether by rank, score or name, is first turned into ranks.
+//! Commands on a range of a sorted set. Every range, whether by rank, score or name, is first turned into
+//! *ranks*, which are positions in the order of scores.
 
 use super::{SCORES, read, remove_ranks, score, write_member};
 use crate::commands::reply::Reply;

@@ -11,8 +11,8 @@ use quorate_resp::rdb::{self, Counters, Piece, write};
 /// integers.
 const COUNT_MAX: u64 = 1 << 62;
 
-/// Adds the entries from `rank` on, until `out` has `bytes`. Returns the next rank and the number of nodes. `load` gives the bytes of a
-/// stored value.
+/// Encodes the entries from index `rank` on, until `out` has `bytes` bytes. Returns the next index and the
+/// number of RDB nodes written. `load` gives the bytes of a stored value.
 pub(crate) fn encode_entries(
     reader: Reader<'_>,
     (mut rank, bytes): (usize, usize),

@@ -98,7 +98,7 @@ impl Trimming {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum NewId {
     Generated,
-    /// `ms-*`
+    /// `ms-*`: the milliseconds are given, and the sequence number is generated.
     Within(u64),
     Given(Id),
 }
@@ -112,6 +112,7 @@ impl NewId {
         })
     }
 
+    /// The id of the new entry, which must be above `last`.
     fn after(self, last: Id, now: u64) -> Result<Id, CommandError> {
         let exhausted = "ERR The stream has exhausted the last possible ID, unable to add more items";
         let next = last.next().ok_or(CommandError::text(exhausted))?;

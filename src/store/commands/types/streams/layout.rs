@@ -1,4 +1,9 @@
-//! How a stream lies in a collection. [`Stream`] reads one, and [`Writer`] changes one. All numbers are big endian.
+//! The storage format of a stream, which is a *collection*: a set of B+ trees whose keys are a number
+//! (`order`) and a name. [`Stream`] reads one, and [`Writer`] changes one.
+//!
+//! A short entry is *packed*: its fields and values are stored together in tree 0. A long one is *spread*:
+//! each field and value is an *item* of tree 1. A *rank* is an index within a tree, and a *span* is a range
+//! of ranks. All numbers are big endian.
 //!
 //! ```text
 //! meta          last id u128 · greatest deleted id u128 · entries added u64 · next number u64
@@ -11,7 +16,9 @@
 //! 5 owned       group number    consumer number u64 · id u128  nothing
 //! 6 names       consumer number its name                       nothing
 //! ```
-//! Groups and consumers get their numbers from one counter, so that their names are not repeated in keys.
+//!
+//! Consumer groups and consumers get their numbers from one counter, so that their names are not repeated in
+//! keys. `owned` indexes the pending entries by consumer.
 
 use super::id::Id;
 use crate::commands::reply::Reply;
@@ -42,6 +49,8 @@ pub(super) const PENDING_BYTES: u64 = 96;
 const PACKED_BYTES_MAX: usize = 64 << 10;
 /// How many of a consumer's pending entries are removed in one batch.
 const REMOVED_AT_ONCE: usize = 4096;
+/// The first byte of an entry's value: `PACKED` if its fields and values follow, and `SPREAD` if they are in
+/// the `ITEMS` tree.
 const PACKED: u8 = 0;
 const SPREAD: u8 = 1;
 
@@ -67,6 +76,7 @@ pub(super) struct Meta {
     /// The greatest id that `XDEL` has removed.
     pub deleted_max: Id,
     pub added: u64,
+    /// The counter from which groups and consumers get their numbers.
     next_number: u64,
 }
 
@@ -80,6 +90,7 @@ impl Meta {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Group {
     number: u64,
+    /// The id of the last entry that was delivered to the group.
     pub last: Id,
     /// How many entries the stream had up to `last`, if that is known.
     pub read: Option<u64>,
@@ -119,6 +130,7 @@ pub(super) struct Pending {
     pub id: Id,
     pub delivered_at: u64,
     pub deliveries: u64,
+    /// The number of the consumer that has the entry.
     owner: u64,
 }
 
@@ -141,7 +153,7 @@ pub(super) fn owned_id(entry: Entry<'_>) -> Id {
     take_id(&mut entry.key.name.get(8..).unwrap_or_default())
 }
 
-/// Like `pass::scan`, for the stream at `key`.
+/// Visits the entries of a span of the stream at `key`, until `visit` returns false.
 pub(super) fn scan(
     state: &mut State,
     key: &[u8],
@@ -412,13 +424,14 @@ impl<'s> Writer<'s> {
     pub fn scan(&mut self, span: Span, mut visit: impl FnMut(Stream<'_>, Entry<'_>) -> bool) {
         self.editor.scan(span, |reader, entry| visit(Stream::of(reader), entry));
     }
-    /// See [`Editor::relieve`].
+    /// Lets the table evict the pages that the command has loaded ([`Editor::relieve`]).
     pub fn relieve(&mut self) {
         self.editor.relieve();
     }
     pub fn now(&self) -> u64 {
         self.editor.state.now.0
     }
+    /// Charges work to the running command.
     pub fn measure(&self, work: u64) {
         self.editor.state.measure(work);
     }

@@ -138,10 +138,15 @@ fn argument(text: &[u8], what: &str, command: &str) -> Result<i64, CommandError>
 /// The options of `XCLAIM`.
 #[derive(Default)]
 struct Claim {
+    /// `FORCE`: an entry that is not pending is claimed too.
     is_forced: bool,
+    /// `JUSTID`.
     is_id_only: bool,
+    /// The delivery time that `IDLE` or `TIME` gives.
     delivered_at: Option<u64>,
+    /// `RETRYCOUNT`.
     deliveries: Option<u64>,
+    /// `LASTID`.
     last: Id,
 }
 

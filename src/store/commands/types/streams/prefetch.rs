@@ -9,7 +9,7 @@ use quorate_resp::Op;
 use quorate_resp::batch::Command;
 use std::ops::Range;
 
-/// The entries at each end of a group's trees that are fetched.
+/// How many entries are fetched at each end of the trees of groups, consumers and pending entries.
 const GROUP_ENTRIES: usize = 128;
 
 fn ranks_near(entries: Tree<'_>, id: Id) -> Range<usize> {

@@ -26,6 +26,7 @@ struct Request<'a> {
     count: usize,
     /// The names of the group and the consumer.
     group: Option<(&'a [u8], &'a [u8])>,
+    /// False with `NOACK`.
     needs_ack: bool,
     /// Each key with its id argument.
     streams: Vec<(&'a [u8], &'a [u8])>,
@@ -250,7 +251,8 @@ impl Delivery<'_, '_> {
         let (mut ids, now) = (Vec::new(), writer.now());
         writer.scan(writer.read().owned_span(group, consumer, (first, Id::MAX)), |stream, owned| {
             let id = owned_id(owned);
-            // An empty history tells a consumer that it has caught up, so each stream gets its first entry whatever the limit.
+            // An empty list of pending entries tells a consumer that it has caught up, so each stream returns
+            // its first entry whatever the limit.
             let fits = self.admit(stream, stream.entry(id)) || ids.is_empty();
             ids.extend(fits.then_some(id));
             fits && ids.len() < self.request.count

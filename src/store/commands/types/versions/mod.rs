@@ -1,6 +1,9 @@
-//! The `VERSION.*` commands: a history of named versions, ordered by version vectors. `history` has the stored form.
+//! The `VERSION.*` commands: a history of named versions, ordered by version vectors. `history` has the
+//! stored form.
 //!
-//! The versions of one writer form a chain. Otherwise the vectors of two concurrent versions of that writer would look ordered.
+//! Each version has a *writer* and *parents*, and a *head* is a version without children. A *position*
+//! identifies a version within its history. Each version of a writer must descend from that writer's previous
+//! one. Otherwise the vectors of two concurrent versions of that writer would look ordered.
 
 mod history;
 
@@ -79,6 +82,7 @@ impl<'a> Request<'a> {
     }
 }
 
+/// Adds the version and replies with its vector. Publishing an identical version again has no effect.
 fn publish(state: &mut State, key: &[u8], request: Request<'_>, reply: &mut Reply<'_>) -> Outcome {
     let history = History::at(state, key)?;
     let (parents, writer) = (request.parents(&history)?, history.writer(request.writer));
@@ -209,6 +213,7 @@ fn counter(vector: &[u32], writer: usize) -> u32 {
     vector.get(writer).copied().unwrap_or(0)
 }
 
+/// The position of a version that must exist.
 fn known(history: &History<'_>, name: &[u8]) -> Result<u32, CommandError> {
     history.position(name).ok_or_else(|| {
         refusal(format_args!("NOVERSION there is no version '{}'; VERSION.LIST shows the names", shown(name)))

@@ -12,7 +12,7 @@ pub(super) struct State {
     /// The objects, each with the time at which it was written.
     pub objects: SortedMap<String, (Vec<u8>, u64)>,
     pub now_ms: u64,
-    /// Half of the changes that fail take effect anyway.
+    /// The chance that a request fails, per 1,000. Half of the changes that fail take effect anyway.
     pub failing_per_mille: u64,
     pub latency_ms_max: u64,
     pub prng: Prng,

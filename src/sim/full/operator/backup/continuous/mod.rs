@@ -1,5 +1,6 @@
-//! Runs the production code of the continuous backup against a [`Bucket`], and restores to each claim: a time
-//! that a node's status reports as restorable.
+//! Runs the production code of the continuous backup against a [`Bucket`], and restores to each *claim*: a
+//! time that a node's status reports as restorable. A *gap* is a period that the status reports as not
+//! restorable.
 
 mod bucket;
 mod scenarios;
@@ -32,7 +33,8 @@ const CATCHES_UP: &str = "the backup catches up";
 
 const STEP_MS: u64 = 100;
 const CATCH_UP_MS: u64 = 40_000;
-/// While all nodes are up and connected, an eventual write reaches all replicas within this time.
+/// The time within which an eventually consistent write reaches all replicas, while all nodes are up and
+/// connected.
 const SPREAD_MS: u64 = 2000;
 const WAIT: Duration = Duration::from_secs(10);
 
@@ -44,8 +46,9 @@ struct Run {
     plan: Plan,
     /// What had been acknowledged after each step.
     history: Vec<(u64, Acknowledged)>,
-    /// The first claim of any node, and the newest that was restored.
+    /// The first claim of any node.
     first_claim: Option<u64>,
+    /// The newest claim that was restored.
     checked_claim: u64,
     /// The pause between two restores, and when the next is due.
     check_every_ms: u64,
@@ -54,7 +57,7 @@ struct Run {
     whole_since: Option<u64>,
     /// The claims of the eventual classes, each with when it was made.
     class_claims: Vec<(u64, u64)>,
-    /// A lifecycle rule deletes older objects.
+    /// The age at which the bucket's lifecycle rule deletes an object.
     lifetime_ms: u64,
     restores: u64,
 }
@@ -148,6 +151,7 @@ impl Run {
         self.statuses().into_iter().max_by_key(|it| it.restorable_ms).unwrap_or_default()
     }
 
+    /// Runs for `STEP_MS`. When a check is due, restores to the newest claim, and to a random earlier time.
     fn step(&mut self) {
         self.world.run_for(STEP_MS);
         let (now, status) = (self.now_ms(), self.status());
@@ -167,7 +171,8 @@ impl Run {
         }
         (self.checked_claim, self.check_at) = (claim, now + self.check_every_ms);
         self.restore(claim, true);
-        // The clocks of the node that deletes and of the one that claims may differ.
+        // Stay a second inside the retention period, because the clocks of the node that deletes and of the
+        // one that claims may differ.
         let oldest = first.max((status.now_ms + 1000).saturating_sub(self.plan.retention_ms));
         let earlier = oldest + self.prng.below(claim.saturating_sub(oldest) + 1);
         if earlier < claim && !status.gaps.iter().any(|[from, to]| (*from..=*to).contains(&earlier)) {
@@ -198,7 +203,8 @@ impl Run {
         self.history[..self.history.partition_point(|(at, _)| *at < time)].last().map(|(_, it)| it)
     }
 
-    /// What a restore to `claim` must have.
+    /// The writes that a restore to `claim` must have. Those of eventually consistent classes count only if
+    /// `with_eventual` is set.
     fn expected(&self, claim: u64, with_eventual: bool) -> Acknowledged {
         let time = self.time_of(claim);
         let counters = self.acknowledged_before(time).map_or_default(|it| it.counters.clone());

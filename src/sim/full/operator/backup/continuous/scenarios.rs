@@ -18,13 +18,15 @@ fn begin_with(protocol: ProtocolKind, retention_ms: u64) -> Run {
 }
 
 impl World {
-    /// One node after another is cut off from its peers, but not from the destination. Its groups only seem idle.
+    /// One node after another is cut off from its peers, but not from the destination. Its groups then seem
+    /// idle to it, and it must not claim that the present is restorable.
     pub fn backup_from_an_isolated_node() {
         let mut run = begin_with(ProtocolKind::Raft, HOUR_MS);
         (run.check_every_ms, run.whole_since) = (0, None);
         for node in 0..3 {
             run.world.network.split(1 << node);
-            // The node first waits for its peers, and a false claim shows only if a write follows their last round.
+            // Wait long. The node first waits for its peers, and a false claim is detected only if a write
+            // follows their last round of backup.
             run.run_for(15_000);
             run.world.end_outages();
             run.catch_up();
@@ -40,7 +42,7 @@ mod tests {
     use crate::violation::violates;
     use quorate_core::crypto::threshold::with_stand_in;
 
-    /// The nodes compare their records with the bucket eight times within this period.
+    /// A retention period. Within it, the nodes compare their records with the bucket eight times.
     const SHORT_RETENTION_MS: u64 = 24_000;
     /// The nodes detect a loss within this time.
     const DETECTION_MS: u64 = 5000;
@@ -208,7 +210,7 @@ mod tests {
     #[test]
     fn a_lifecycle_rule_of_twice_the_retention_costs_nothing() {
         let mut run = begin_with(ProtocolKind::Eventual, SHORT_RETENTION_MS);
-        // Without load, no group needs a checkpoint for its changes.
+        // Stop the load, so that no group has changes that call for a new checkpoint.
         run.world.is_healing = true;
         run.run_for(3 * SHORT_RETENTION_MS);
         let status = run.catch_up();
