@@ -1,4 +1,4 @@
-//! [`FlushDelay`]: imitates a slower disk by holding back the completions of batch writes (`log.flush_delay`).
+//! [`FlushDelay`]: imitates a slower disk by holding back the completions of writes (`log.flush_delay`).
 //!
 //! The log sees each completion late, so its limit on writes in flight, its reports of durability and its
 //! metrics behave as they do on a slow disk.

@@ -89,7 +89,7 @@ impl Recorder {
     /// Finishes the history and returns its number of operations. All writers must have been dropped.
     pub fn finish(self) -> io::Result<u64> {
         let sink = Arc::into_inner(self.shared).ok_or_else(|| {
-            io::Error::other("a HistoryWriter is still in use: drop every Pen before calling finish")
+            io::Error::other("a HistoryWriter is still in use: drop them all before calling finish")
         })?;
         let mut sink = sink.into_inner().unwrap_or_else(PoisonError::into_inner);
         sink.error.map_or(Ok(()), Err)?;

@@ -83,8 +83,6 @@ pub struct Procedure {
     /// The newest committed catalog seen so far; at first, version 0.
     current: Arc<Catalog>,
     operator: Option<SigningKey>,
-    /// If set, the seed from which the threshold keys of a new catalog version are generated.
-    dealing_seed: Option<[u8; 32]>,
     phase: Phase,
     /// The calls that `next_call` has not yet returned.
     ready: VecDeque<Call>,
@@ -212,7 +210,6 @@ impl Procedure {
             goal,
             current,
             operator: None,
-            dealing_seed: None,
             phase,
             ready,
             open,
@@ -352,11 +349,6 @@ impl Procedure {
         };
         change.note_horizon(self.horizon);
         let mut next = change.next_version(&self.current, finding)?;
-        if let Some(seed) = &self.dealing_seed {
-            // If a signing key is invalid, the threshold keys are not dealt, and the nodes refuse this
-            // version.
-            let _ = next.deal(seed);
-        }
         if self.current.needs_signature(&next) {
             next.sign(self.operator.as_ref().ok_or(ProcedureError::Unsigned)?);
         }
