@@ -1,8 +1,9 @@
 //! [`search_scripts`] finds the commands that Lua scripts have called, in a continuous backup. The log has
 //! only the scripts, so they are run again.
 //!
-//! A *row* holds the entries of one group in one log object. A *route* is a checkpoint and the rows to replay
-//! on it, and its *cut* is the last slot to apply.
+//! The backup stores its log as files, called *objects*. Each has one *row* of consecutive entries for each
+//! group. To reach a script, the search loads a checkpoint and replays the rows that follow it (a *route*),
+//! up to the script's slot (the *cut*).
 
 use super::{Extraction, Replay, describe, unwritable};
 use crate::backup::continuous::verify::search::{FOUND_MAX, Place, Search, shown};
@@ -31,8 +32,8 @@ impl Observer for Calls {
     fn set_sizes(&self, _: &Sizes) {}
 }
 
-/// Completes the search that `verify` has begun, and fills in `found`. Calls `scratch` for an empty directory
-/// only if the log has scripts.
+/// Completes the search that `verify` has begun, and adds the commands that scripts have called to its
+/// result. Calls `scratch` for an empty directory only if the log has scripts.
 pub fn search_scripts<S: AsRef<Path>, E: From<Failure>>(
     (destination, identities): (&Destination, &Identities),
     verified: &mut Verified,
@@ -62,6 +63,7 @@ pub fn search_scripts<S: AsRef<Path>, E: From<Failure>>(
 impl Replay<'_> {
     /// Replays the scripts of every group. Returns a warning for each group with scripts that it cannot run.
     fn search(&mut self, search: &mut Search, progress: &mut dyn Progress) -> Result<Vec<String>, Failure> {
+        // Read the headers of all objects.
         while self.widen()? {}
         let (mut known, mut warnings) = (self.read_nodes(None)?.0, Vec::new());
         progress.begin(search.scripts.len());

@@ -1,5 +1,9 @@
-//! The routes that show and change the cluster's nodes. They only decode a request. The replica validates it, including the operator's
-//! signature where one is needed.
+//! The routes that show and change the cluster's nodes. They only decode a request. The replica validates it,
+//! including the operator's signature where one is needed.
+//!
+//! `has_learners()` tells the two kinds of protocol apart. Raft and Paxos change members in steps that their
+//! logs order, with learners. The Byzantine-tolerant protocols need a request that the operator has signed,
+//! and prove the result with an epoch certificate.
 
 use super::error;
 use quorate_consensus::ReplicationStatus;
@@ -112,6 +116,7 @@ fn notice(context: &Context, body: &[u8]) -> Response {
 
 /// Submits one step of a change by joint consensus. Status 503 means that a retry may succeed.
 async fn reconfigure(context: &Context, batch: Batch, is_dry_run: bool) -> Response {
+    // A reconfiguration request carries its epoch in place of an incarnation.
     let epoch = batch.origin.boot;
     let question = |give: Give<_>| Question::Reconfigure {
         batch,
