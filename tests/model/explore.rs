@@ -121,7 +121,7 @@ fn look<M: Model>(model: &M, state: &M::State, reached: &mut BTreeSet<&'static s
 }
 
 /// The actions that lead to a state. They are found by replaying the path.
-fn trace<M: Model>(model: &M, seen: &HashMap<u64, u64>, last: u64) -> Vec<String> {
+fn actions_to<M: Model>(model: &M, seen: &HashMap<u64, u64>, last: u64) -> Vec<String> {
     let mut names: Vec<u64> = std::iter::successors(Some(last), |name| seen.get(name).copied()).collect();
     names.reverse();
     let mut state = model.first();
