@@ -87,6 +87,7 @@ impl Work {
     }
 }
 
+/// Returns the first eight bytes as a number.
 fn first(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(*bytes.first_chunk().expect("tags and signatures have eight bytes"))
 }
@@ -193,6 +194,7 @@ fn time_verification(count: usize, signed: usize) -> (usize, f64) {
     })
 }
 
+/// Times `work` inline and on a second thread, and prints the median of `rounds` runs for each.
 fn measure(name: &str, count: usize, rounds: usize, work: impl Fn(usize) -> u64 + Send + Copy) {
     let median = |of: &dyn Fn() -> (u64, f64)| {
         let mut all: Vec<(u64, f64)> = (0..rounds).map(|_| of()).collect();

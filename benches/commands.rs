@@ -35,6 +35,7 @@ fn median(mut rounds: Vec<u64>, commands: usize) -> f64 {
     rounds[rounds.len() / 2] as f64 / commands as f64
 }
 
+/// Measures and prints the cost per command when each connection sends pipelines of `depth` commands.
 fn agents(name: &str, argv: &[&[u8]], connections: usize, depth: usize, rounds: usize) {
     let mut front_end = FrontEnd::new(connections, command(argv).repeat(depth));
     let mut hash = blake3::Hasher::new();

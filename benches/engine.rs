@@ -71,7 +71,8 @@ async fn load(engine: &ConsensusEngine, duration: Duration) -> Result<f64, Error
     Ok(done as f64 / started.elapsed().as_secs_f64())
 }
 
-/// The defaults of `quorate bench` are this load. Its nodes store their data where the engines did.
+/// Returns the writes per second that `quorate bench` reaches through the Redis port. Its defaults give the
+/// same load as `load`, and its nodes store their data where the engines did.
 fn redis_port(duration: Duration) -> f64 {
     let scratch = Scratch::new("engine-bench");
     let output = Command::new(env!("CARGO_BIN_EXE_quorate"))

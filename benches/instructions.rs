@@ -147,7 +147,8 @@ fn store_set(count: u64) -> u64 {
     (batches.len() * BATCH) as u64
 }
 
-/// Applies an entry with one command, and returns its reply.
+/// Applies an entry with one command, and returns its reply. `around` is `quorate_measured` or `unmeasured`,
+/// and decides whether the instructions are counted.
 fn apply(store: &mut Store, op: Op, args: &[&[u8]], around: fn(&mut dyn FnMut())) -> Vec<u8> {
     let mut bytes = Vec::new();
     batch::write(&mut bytes, op, 0, args.iter().copied());

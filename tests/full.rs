@@ -1,7 +1,9 @@
-//! Runs the simulator at level 2, with whole nodes, on a fixed sample of seeds. `QUORATE_FULL_SEED` sets the
-//! first seed, `QUORATE_FULL_SEEDS` their number, and `QUORATE_FULL_EVENTS` the length of each run.
-//! `QUORATE_FULL_SEEDS=1 QUORATE_FULL_SEED=N cargo test --profile ci --test main -- full` reproduces a
-//! finding.
+//! Runs the simulator with whole nodes (`SimLevel::Two`) on a fixed sample of seeds, and checks that no run
+//! violates a property. A `Swarm` is the mix of fault rates and limits that a run draws from its seed.
+//!
+//! `QUORATE_FULL_SEED` sets the first seed, `QUORATE_FULL_SEEDS` their number, and `QUORATE_FULL_EVENTS` the
+//! length of each run. `QUORATE_FULL_SEEDS=1 QUORATE_FULL_SEED=N cargo test --profile ci --test main -- full`
+//! reproduces a failure.
 
 use crate::setting;
 use quorate_core::base::Prng;
@@ -15,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The outcomes and the violations of runs, by seed.
 type Runs = (Vec<(u64, Outcome)>, Vec<(u64, Violation)>);
 
-/// Runs seeds on two threads.
+/// Runs seeds on two threads, and stops early after five violations.
 fn sweep(seeds: Range<u64>, run: impl Fn(u64) -> Outcome + Sync) -> Runs {
     let next = AtomicU64::new(seeds.start);
     let (outcomes, found): (Mutex<Vec<_>>, Mutex<Vec<_>>) = Default::default();
@@ -75,6 +77,8 @@ fn whole_nodes_violate_no_property_under_random_faults() {
     assert_no_violation(ProtocolName::Raft, &[Reached::Refused]);
 }
 
+/// Raises the rates of bit flips (`flip`), unreadable sectors (`wear`) and crashes, so that some node with a
+/// damaged disk refuses to start.
 #[test]
 fn a_node_that_may_not_repair_its_damage_refuses_to_start() {
     let run = |seed| {
@@ -96,7 +100,8 @@ fn whole_pbft_nodes_violate_no_property_under_random_faults_and_attacks() {
     );
 }
 
-/// These settings have a window of four slots, and a state is hundreds of slots old by the time that it is installed.
+/// The settings of seed 50 have a window of four slots and slow files, so a snapshot is hundreds of slots old
+/// by the time that the lagging replica installs it.
 #[test]
 fn full_tier_a_pbft_straggler_behind_slow_snapshots_catches_up_under_load() {
     let options = Options { protocol: ProtocolName::Pbft, level: SimLevel::Two, ..Options::of(6_000) };
@@ -135,5 +140,5 @@ fn a_run_of_whole_nodes_is_a_function_of_its_seed() {
     );
 }
 
-/// The recorded transcript hashes, by seed.
+/// Pairs of a seed and the recorded hash of all events of its run.
 const RECORDED: [(u64, u64); 2] = [(1, 16949341985282477084), (2, 13466245303516115698)];

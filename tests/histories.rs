@@ -1,4 +1,6 @@
-//! Tests the history checker against recorded histories with known verdicts, and tests its exit codes.
+//! Tests the linearizability checker, `quorate check history`: its verdicts on recorded histories, its limits
+//! and its exit codes. The codes are 0 for linearizable, 7 for not linearizable, 8 for undecided, 1 for bad
+//! input and 6 for a missing file.
 //!
 //! The recorded histories are not in this repository. `QUORATE_HISTORIES` names the directory that holds them
 //! and `verdicts.tsv`.
@@ -9,6 +11,7 @@ use std::io::{BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+/// Checks a history file. Also asserts that each violation comes with a *core*, the operations that show it.
 fn verdict(path: &Path) -> Verdict {
     let file = BufReader::new(std::fs::File::open(path).unwrap());
     let (history, _) = formats::read(file, None, &mut |_| ()).unwrap();
@@ -64,9 +67,11 @@ fn check(file: &Path, more: &[&str]) -> (Option<i32>, Output) {
     (output.status.code(), output)
 }
 
+/// A linearizable history: the read overlaps the write, so it may miss the value.
 const GOOD: &str = r#"{"client":1,"key":"k","op":"write","args":["v"],"start":1,"end":5}
 {"client":2,"key":"k","op":"read","result":null,"start":2,"end":3}
 "#;
+/// A stale read, which makes `GOOD` non-linearizable when it is appended.
 const BAD: &str = r#"{"client":2,"key":"k","op":"read","result":null,"start":6,"end":7}
 "#;
 

@@ -27,7 +27,7 @@ fn setting(name: &str, default: u64) -> u64 {
         .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
-/// CI passes another seed for each commit.
+/// Returns the first seed of randomised tests. CI passes a different one for each commit.
 fn first_seed() -> u64 {
     setting("QUORATE_SEED", 1)
 }

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
-/// One node's agents and ring.
+/// One node's peer agents and its io_uring. The test plays the replica.
 pub struct Node {
     id: NodeId,
     driver: Uring,
@@ -32,13 +32,14 @@ pub struct Node {
     open: Open,
     seal: Seal,
     tx: Tx,
+    /// The queue of messages to send.
     say: Producer<Outgoing>,
     received: Consumer<Opened>,
     events: Consumer<LinkEvent>,
     pub peer_counters: BTreeMap<NodeId, PeerCounters>,
     completions: Vec<Completion>,
-    /// Whether its replica refuses all messages.
-    is_deaf: bool,
+    /// While set, the test takes no received messages, like a stalled replica.
+    is_stalled: bool,
     /// All messages and link events received so far.
     pub messages: Vec<(NodeId, Message)>,
     link_events: Vec<LinkEvent>,
@@ -55,7 +56,7 @@ fn secret(node: u8) -> SecretKey {
     SecretKey::from_entropy([node; 32])
 }
 
-/// Node `id` of a cluster of `nodes`.
+/// Returns the identity of node `id` in a cluster of `nodes` nodes.
 fn identity(id: u8, nodes: u8) -> Identity {
     Identity {
         node: NodeId(id),
@@ -136,12 +137,13 @@ impl Node {
             events,
             peer_counters,
             completions: Vec::new(),
-            is_deaf: false,
+            is_stalled: false,
             messages: Vec::new(),
             link_events: Vec::new(),
         }
     }
-    /// One turn of all agents.
+    /// Runs each agent once, and collects the received messages and link events. Returns the amount of work
+    /// done.
     pub fn turn(&mut self) -> usize {
         self.driver.reap(&mut self.completions);
         let mut done = self.completions.len();
@@ -153,13 +155,14 @@ impl Node {
         }
         done += self.rx.work(&mut self.driver) + self.open.work(&mut self.driver);
         done += self.seal.work(&mut self.driver) + self.tx.work(&mut self.driver);
-        if !self.is_deaf {
+        if !self.is_stalled {
             let received = std::iter::from_fn(|| self.received.pop());
             self.messages.extend(received.map(|opened| (opened.from, opened.message)));
         }
         self.link_events.extend(std::iter::from_fn(|| self.events.pop()));
         done
     }
+    /// Queues a message for node `to`.
     pub fn say(&mut self, to: u8, message: Message) {
         let outgoing = Outgoing { to: NodeId(to), group: GroupId(1), message };
         self.say.push(outgoing).expect("the test says little at once");
@@ -172,15 +175,20 @@ impl Node {
         });
         last == Some(true)
     }
+    /// Whether a handshake was refused with a reason that contains `part`.
     fn was_refused(&self, part: &str) -> bool {
         self.link_events
             .iter()
             .any(|event| matches!(event, LinkEvent::Refused { why, .. } if why.contains(part)))
     }
+    /// Returns the counter that tells the replica that messages to `peer` may have been lost. It rises
+    /// whenever a link comes up, so it is 1 after the first, and after messages were dropped for lack of
+    /// space.
     fn lost(&self, peer: u8) -> u64 {
         self.peer_counters[&NodeId(peer)].lost.get()
     }
-    fn terms(&self, from: u8) -> Vec<u64> {
+    /// Returns the numbers of the `urgent` messages received from node `from`, in order.
+    fn urgent_numbers(&self, from: u8) -> Vec<u64> {
         let of = self.messages.iter().filter(|(peer, _)| peer.0 == from);
         of.filter_map(|(_, message)| match message {
             Message::Raft(raft::Message::TimeoutNow { term }) => Some(term.0),
@@ -188,7 +196,8 @@ impl Node {
         })
         .collect()
     }
-    fn pieces(&self, from: u8) -> Vec<u64> {
+    /// Returns the numbers of the `bulk` messages received from node `from`, in order.
+    fn bulk_numbers(&self, from: u8) -> Vec<u64> {
         let of = self.messages.iter().filter(|(peer, _)| peer.0 == from);
         of.filter_map(|(_, message)| match message {
             Message::Raft(raft::Message::Chunk { offset, .. }) => Some(*offset),
@@ -198,7 +207,7 @@ impl Node {
     }
 }
 
-/// Turns all nodes until `done` holds.
+/// Runs the agents of all nodes until `done` holds.
 fn until(nodes: &mut [Node], mut done: impl FnMut(&mut [Node]) -> bool) {
     while !done(nodes) {
         let worked: usize = nodes.iter_mut().map(Node::turn).sum();
@@ -221,7 +230,7 @@ fn addresses(count: usize) -> Vec<String> {
     listeners.iter().map(|listener| listener.local_addr().expect("it is bound").to_string()).collect()
 }
 
-/// A cluster of `count` nodes, linked.
+/// Starts `count` nodes and waits until all are linked. `change` may alter each node's identity first.
 fn cluster(count: u8, addresses: &[String], change: impl Fn(&mut Identity)) -> Vec<Node> {
     let node = |id: u8| {
         let mut identity = identity(id, count);
@@ -233,10 +242,12 @@ fn cluster(count: u8, addresses: &[String], change: impl Fn(&mut Identity)) -> V
     nodes
 }
 
+/// Returns a high-priority message. Its term serves as its number.
 fn urgent(term: u64) -> Message {
     raft::Message::TimeoutNow { term: Term(term) }.into()
 }
 
+/// Returns a low-priority message with a body of `bytes` bytes. Its offset serves as its number.
 fn bulk(number: u64, bytes: usize) -> Message {
     raft::Message::Chunk {
         term: Term(1),
@@ -269,13 +280,17 @@ fn nodes_connect_and_deliver_messages_in_order() {
         until(&mut nodes, |nodes| nodes.iter().all(|node| node.messages.len() == 200));
         for node in &nodes {
             for from in (1..=3).filter(|from| *from != node.id.0) {
-                assert_eq!((node.terms(from), node.pieces(from)), (whole.clone(), whole.clone()));
+                assert_eq!(
+                    (node.urgent_numbers(from), node.bulk_numbers(from)),
+                    (whole.clone(), whole.clone())
+                );
                 assert_eq!(node.lost(from), 1);
             }
         }
     }
 }
 
+/// A peer address that is a file path selects a Unix socket.
 #[test]
 fn a_path_is_a_unix_socket() {
     let directory = std::env::temp_dir().join(format!("quorate-peers-{}", std::process::id()));
@@ -284,11 +299,12 @@ fn a_path_is_a_unix_socket() {
         (1..=2).map(|n| directory.join(format!("{n}.sock")).display().to_string()).collect();
     let mut nodes = cluster(2, &paths, |_| ());
     nodes[0].say(2, urgent(7));
-    until(&mut nodes, |nodes| nodes[1].terms(1) == [7]);
+    until(&mut nodes, |nodes| nodes[1].urgent_numbers(1) == [7]);
     drop(nodes);
     std::fs::remove_dir_all(&directory).expect("it is ours");
 }
 
+/// Each case is a change to node 2's identity, and the reason that both nodes must report.
 #[test]
 fn a_mismatched_node_is_refused_and_both_sides_report_why() {
     type Change = fn(&mut Identity);
@@ -372,8 +388,8 @@ fn links_follow_the_members_and_their_keys_although_some_are_behind() {
     assert!(all_linked(&nodes[..2]));
     nodes[0].say(2, urgent(9));
     nodes[0].say(3, urgent(9));
-    until(&mut nodes, |nodes| nodes[1].terms(1).last() == Some(&9));
-    assert_eq!((nodes[2].terms(1), nodes[0].seal.counters().unlinked), (vec![], 1));
+    until(&mut nodes, |nodes| nodes[1].urgent_numbers(1).last() == Some(&9));
+    assert_eq!((nodes[2].urgent_numbers(1), nodes[0].seal.counters().unlinked), (vec![], 1));
 }
 
 #[test]
@@ -393,7 +409,7 @@ fn a_restarted_peer_reconnects_and_the_loss_is_reported() {
         assert_eq!(nodes[gone].lost(stayed as u8 + 1), 1);
         let from = nodes[gone].id.0;
         nodes[gone].say(stayed as u8 + 1, urgent(round));
-        until(&mut nodes, |nodes| nodes[stayed].terms(from).last() == Some(&round));
+        until(&mut nodes, |nodes| nodes[stayed].urgent_numbers(from).last() == Some(&round));
     }
 }
 
@@ -422,7 +438,7 @@ fn a_stalled_peer_delays_no_other_and_is_cut_off_at_its_limit() {
             nodes[0].say(to, bulk(number, bytes));
         }
         // Node 2 keeps receiving, and node 3 has stopped.
-        until(&mut nodes, |nodes| nodes[1].pieces(1).len() as u64 == number + 1);
+        until(&mut nodes, |nodes| nodes[1].bulk_numbers(1).len() as u64 == number + 1);
     }
     let sealing = nodes[0].seal.counters();
     assert!(0 < sealing.overflowed && sealing.overflowed < count, "{sealing:?}");
@@ -431,8 +447,8 @@ fn a_stalled_peer_delays_no_other_and_is_cut_off_at_its_limit() {
     // and the sender learns of the loss.
     nodes[0].say(3, urgent(1));
     nodes.push(std::mem::replace(&mut slow, dummy()));
-    until(&mut nodes, |nodes| nodes[2].terms(1) == [1] && nodes[0].lost(3) == 2);
-    let received = nodes[2].pieces(1);
+    until(&mut nodes, |nodes| nodes[2].urgent_numbers(1) == [1] && nodes[0].lost(3) == 2);
+    let received = nodes[2].bulk_numbers(1);
     assert!(received.is_sorted() && (received.len() as u64) < count);
     assert_eq!(nodes[0].rx.counters().ended, 0);
 }
@@ -441,7 +457,7 @@ fn a_stalled_peer_delays_no_other_and_is_cut_off_at_its_limit() {
 fn a_stalled_replica_applies_backpressure_and_loses_no_received_message() {
     let addresses = addresses(2);
     let mut nodes = cluster(2, &addresses, |_| ());
-    nodes[1].is_deaf = true;
+    nodes[1].is_stalled = true;
     let mut said = 0;
     until(&mut nodes, |nodes| {
         if nodes[0].seal.counters().overflowed == 0 {
@@ -450,10 +466,10 @@ fn a_stalled_replica_applies_backpressure_and_loses_no_received_message() {
         }
         0 < nodes[1].rx.counters().held_back && 0 < nodes[0].seal.counters().overflowed
     });
-    nodes[1].is_deaf = false;
+    nodes[1].is_stalled = false;
     let whole: Vec<u64> = (0..said - nodes[0].seal.counters().overflowed).collect();
-    until(&mut nodes, |nodes| nodes[1].pieces(1).len() == whole.len() && nodes[0].lost(2) == 2);
-    assert_eq!(nodes[1].pieces(1), whole);
+    until(&mut nodes, |nodes| nodes[1].bulk_numbers(1).len() == whole.len() && nodes[0].lost(2) == 2);
+    assert_eq!(nodes[1].bulk_numbers(1), whole);
     assert!(nodes.iter().all(|node| node.rx.counters().ended == 0));
 }
 
@@ -479,6 +495,8 @@ fn dummy() -> Node {
     Node::start(identity(1, 1), &addresses, settings(&addresses[0]))
 }
 
+/// Sends invalid bytes at each stage of the handshake. The node must close that connection and keep its link
+/// to the real peer.
 #[test]
 fn hostile_bytes_at_every_state_end_their_connection_and_nothing_else() {
     let addresses = addresses(2);
@@ -520,11 +538,11 @@ fn hostile_bytes_at_every_state_end_their_connection_and_nothing_else() {
             }
         });
     }
-    // Silent connections do not block others either.
+    // Silent connections do not block others either. The node keeps 64 of these 80 and evicts the rest.
     let silent: Vec<_> = (0..80).map(|_| TcpStream::connect(&addresses[0]).expect("it listens")).collect();
     until(&mut nodes, |nodes| nodes[0].rx.counters().evicted == 16);
     nodes[1].say(1, urgent(5));
-    until(&mut nodes, |nodes| nodes[0].terms(2) == [5]);
+    until(&mut nodes, |nodes| nodes[0].urgent_numbers(2) == [5]);
     assert!(nodes[0].is_linked(2) && nodes[0].rx.counters().ended == 0);
     drop(silent);
 }
@@ -532,10 +550,12 @@ fn hostile_bytes_at_every_state_end_their_connection_and_nothing_else() {
 /// A man-in-the-middle proxy that forwards bytes between a dialler and an acceptor, and can change them.
 struct Middle {
     listener: TcpListener,
+    /// The connections to the dialler and to the acceptor.
     ends: Option<(TcpStream, TcpStream)>,
     to: String,
     /// The bytes forwarded from the dialler on the current connection.
     carried: Vec<u8>,
+    /// The number of bytes forwarded from the acceptor on the current connection.
     back: usize,
 }
 
@@ -592,6 +612,8 @@ fn in_the_middle() -> (Vec<Node>, Middle) {
     (nodes, middle)
 }
 
+/// Forwards bytes unchanged until the nodes are linked and each has established at least `links` links in
+/// total.
 fn linked_through(nodes: &mut [Node], middle: &mut Middle, links: u64) {
     until(nodes, |nodes| {
         middle.turn(&mut |_, _| ());
@@ -603,7 +625,7 @@ fn linked_through(nodes: &mut [Node], middle: &mut Middle, links: u64) {
 fn a_bit_flipped_in_any_part_of_a_frame_ends_the_link_is_counted_and_the_link_comes_back() {
     let (mut nodes, mut middle) = in_the_middle();
     linked_through(&mut nodes, &mut middle, 1);
-    // The offsets hit the header, MAC, table, heads and body.
+    // The offsets hit the frame's header, its MAC, its table of messages, the message headers and the body.
     for (round, place) in [9, 40, 70, 130, 400].into_iter().enumerate() {
         let before = nodes[0].messages.len();
         nodes[1].say(1, bulk(1, 1000));
@@ -640,7 +662,7 @@ fn a_frame_that_is_repeated_ends_the_link() {
         });
         nodes[0].rx.counters().ended == 1
     });
-    assert_eq!((nodes[0].terms(2), nodes[0].open.counters().disordered), (vec![1], 1));
+    assert_eq!((nodes[0].urgent_numbers(2), nodes[0].open.counters().disordered), (vec![1], 1));
     linked_through(&mut nodes, &mut middle, 2);
 }
 
@@ -662,7 +684,7 @@ fn a_frame_that_is_left_out_ends_the_link() {
         middle.turn(&mut |_, _| ());
         nodes[0].rx.counters().ended == 1
     });
-    assert_eq!((nodes[0].terms(2), nodes[0].open.counters().disordered), (vec![], 1));
+    assert_eq!((nodes[0].urgent_numbers(2), nodes[0].open.counters().disordered), (vec![], 1));
 }
 
 #[test]

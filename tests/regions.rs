@@ -1,15 +1,20 @@
-//! Simulates hierarchical consensus, in which each region acts as one member of a global group, the
-//! *overlay*. Fixed seeds must reach the situation that each scenario aims at, and fresh ones must violate no
-//! property.
+//! Simulates hierarchical consensus, in which each region runs Raft and acts as one member of a global PBFT
+//! group, the *overlay*. A region's Raft leader is its *representative* there. A *takeover* is a node
+//! becoming the representative, and a *transfer* is a state transfer.
+//!
+//! Fixed seeds must reach the situation that each scenario aims at. Fresh seeds, which differ for each
+//! commit, must violate no property.
 
 use crate::{first_seed, setting};
 use quorate_consensus::bft::Attack;
 use quorate_sim::regions::{Outcome, Scenario, run};
 
+/// Runs a scenario and returns its statistics. Panics if the run violates a property.
 fn outcome(seed: u64, scenario: Scenario) -> Outcome {
     run(seed, scenario).unwrap_or_else(|violation| panic!("{scenario:?}, seed {seed}: {violation}"))
 }
 
+/// Runs a scenario with the seeds below `count`.
 fn outcomes(scenario: Scenario, count: u64) -> Vec<Outcome> {
     (0..count).map(|seed| outcome(seed, scenario)).collect()
 }
@@ -33,6 +38,7 @@ fn a_representative_without_links_to_other_regions_hands_over() {
     assert!(outcomes(Scenario::RepresentativeCutOff, 1).iter().all(|outcome| 4 < outcome.takeovers));
 }
 
+/// One region runs as two copies, and each copy talks to some of the other regions.
 #[test]
 fn global_keys_survive_a_region_that_runs_twice() {
     assert!(0 < total(&outcomes(Scenario::RegionTwinned, 2), |outcome| outcome.view));
@@ -58,6 +64,9 @@ fn full_tier_a_node_can_take_over_without_the_state_that_its_predecessor_had() {
     assert!(0 < total(&outcomes(Scenario::TakeoverFromBehind, 3), |outcome| outcome.takeovers_from_behind));
 }
 
+/// An *era* is the period in which a group runs one protocol. Here a new era begins while the nodes that hold
+/// its initial state are down. The log must reach that era's slots, which are above `GAP`, and the other
+/// nodes must get the state by transfer.
 #[test]
 fn an_era_begins_from_its_state_although_most_nodes_lack_it() {
     for outcome in outcomes(Scenario::NewEra, 2) {

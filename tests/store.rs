@@ -1,6 +1,6 @@
-//! Compares the store with redis-server, if it is installed: the same commands must get the same replies.
-//! Without it, only the transcripts that `cargo test --lib store` checks remain. They were recorded from
-//! redis-server 7.0.
+//! Compares the store with redis-server, if it is installed: the same commands must get the same replies. A
+//! *transcript* is a text file of commands and their expected replies, recorded from redis-server 7.0.
+//! Without redis-server, only `cargo test --lib store` checks the transcripts, against the store.
 
 use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin, Prng, Stamp, Term};
 use quorate_core::wire::{Entry, EntryKind};
@@ -36,7 +36,7 @@ pub struct Connection<S> {
 }
 
 impl Redis {
-    /// `None` when it is not installed.
+    /// Starts the installed redis-server. Returns `None` if there is none.
     pub fn start(name: &str) -> Option<Redis> {
         Redis::start_program("redis-server".into(), name)
     }
@@ -99,7 +99,7 @@ impl<S: Read + Write> Connection<S> {
             self.unread.extend_from_slice(&chunk[..len]);
         }
     }
-    /// Asserts the replies of a transcript.
+    /// Sends the commands of a transcript, and asserts that each gets the recorded reply.
     pub fn follow(&mut self, text: &str) {
         self.begin(false);
         for (step, line) in parse(text).into_iter().enumerate() {
@@ -113,6 +113,7 @@ impl<S: Read + Write> Connection<S> {
             }
         }
     }
+    /// Selects RESP2 or RESP3, and deletes all keys.
     fn begin(&mut self, resp3: bool) {
         self.call(&argv(if resp3 { "HELLO 3" } else { "HELLO 2" }));
         self.call(&argv("FLUSHALL"));
@@ -216,6 +217,7 @@ fn sums_of_random_floats_have_the_digits_of_redis() {
     }
 }
 
+/// Formats a command for a failure message.
 fn shown(argv: &[Vec<u8>]) -> String {
     let arg = |w: &Vec<u8>| {
         if w.len() < 60 { String::from_utf8_lossy(w).into_owned() } else { format!("({} B)", w.len()) }
@@ -280,13 +282,19 @@ fn any_arg(prng: &mut Prng) -> String {
     pick(prng, pool).to_string()
 }
 
+/// Draws a command with mostly valid arguments. One command in eight gets an argument added, removed or
+/// replaced.
+///
+/// Each letter of `shape` stands for an argument: `k` a key, `h` a key that is usually a hash, `f` a field,
+/// `v` a value, `n` a small integer, `d` a duration or deadline, `o` up to two options, `r` an optional
+/// `REPLACE`, `p` a pattern, `0` the first cursor, and `s` the options of `SCAN`.
 fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
     // Commands that depend on chance, or on how soon an expired key leaves memory, cannot be compared. WATCH
     // and EXEC need a front end (`cluster::transactions`).
     let is_compared = |op: &&Op| match op {
         Op::Randomkey | Op::Dbsize | Op::Flushall | Op::Flushdb | Op::Watch | Op::Exec | Op::Once => false,
         Op::Incrbyfloat | Op::Hincrbyfloat => HAS_80_BIT_FLOATS,
-        // The commands of later feature levels have tests of their own.
+        // The commands of feature level 3 (`GROUPS`) and later have tests of their own.
         op => **op < Op::Once && op.level() < quorate_core::base::level::GROUPS,
     };
     let ops: Vec<_> = Op::ALL.iter().filter(is_compared).collect();
@@ -361,7 +369,8 @@ fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
     argv.into_iter().map(String::into_bytes).collect()
 }
 
-/// `QUORATE_REWRITE=1` updates the page.
+/// Compares `docs/reference/redis-commands.md` with the page generated from the command table.
+/// `QUORATE_REWRITE=1` updates the file.
 #[test]
 fn the_page_of_redis_commands_is_up_to_date() {
     let (path, page) = (

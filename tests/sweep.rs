@@ -1,10 +1,14 @@
-//! Runs the simulator with many seeds. `QUORATE_SEED` sets the first seed (`scripts/check` derives it from
-//! the commit), `QUORATE_SEEDS` the number of seeds, and `QUORATE_EVENTS` the length of each run. Every
-//! failure prints the command that reproduces it.
+//! Runs the simulator with many seeds, and checks that no run violates a property. `SimLevel::One` simulates
+//! the replicas of a protocol, and `SimLevel::Two` whole nodes. *Coverage* counts how often the runs reached
+//! each situation of interest (`Reached`).
+//!
+//! `QUORATE_SEED` sets the first seed (`scripts/check` derives it from the commit), `QUORATE_SEEDS` the
+//! number of seeds, and `QUORATE_EVENTS` the length of each run. Every failure prints the command that
+//! reproduces it.
 //!
 //! - `seeds.txt`: every seed that ever found a bug, with the cause
-//! - `transcripts.txt`: the recorded hashes of some runs. `QUORATE_REWRITE=1` records them again, which is
-//!   right only after an intended change of a protocol or the simulator.
+//! - `transcripts.txt`: the recorded hashes of the events of some runs. `QUORATE_REWRITE=1` records them
+//!   again, which is right only after an intended change of a protocol or the simulator.
 
 use crate::{first_seed, setting};
 use clap::Parser;
@@ -82,6 +86,7 @@ fn no_property_is_violated_with_several_groups() {
     }
 }
 
+/// Simulates whole nodes with several groups, whose members, protocols and keys all change.
 #[test]
 fn no_property_is_violated_by_operations() {
     let first = first_seed();
@@ -182,6 +187,7 @@ struct Line {
     args: SimArgs,
 }
 
+/// Runs the regression seeds of `seeds.txt`. None may violate a property again.
 #[test]
 fn full_tier_no_seed_that_ever_found_something_finds_it_again() {
     let (path, text) = file("seeds.txt");
@@ -225,8 +231,8 @@ fn a_seed_has_one_transcript_on_every_thread_and_every_machine() {
     assert_eq!(recorded, now, "runs are not what was recorded; {cure}");
 }
 
-/// A violation ends the worker process of its run. The command continues with a new process and keeps the
-/// whole message.
+/// Runs `quorate sim` with a canary (deliberate bug) switched on. Each violation ends the worker process of
+/// its run. The command must continue with a new process and report the whole message.
 #[cfg(feature = "canaries")]
 #[test]
 fn the_command_outlives_runs_that_end_their_processes() {

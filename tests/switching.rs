@@ -1,10 +1,16 @@
-//! Whole simulated nodes switch the protocols of their groups under random faults. `quorate sim --level 2 --groups --switch` runs more.
+//! Simulates whole nodes whose groups switch from one consensus protocol to another under random faults.
+//! `quorate sim --level 2 --groups --switch` runs more seeds.
+//!
+//! A switch stops the old protocol's log at an agreed slot, the *stop slot* or *seal*. A replica is *left
+//! behind* if it missed that slot and needs a state transfer.
 
 use quorate_core::crypto::threshold::with_stand_in;
 use quorate_sim::full::{Outcome, Swarm, World};
 use quorate_sim::violation::catch;
 use quorate_sim::{Faults, Options, SimLevel};
 
+/// Runs one seed, and panics if it violates a property. `with_stand_in` replaces threshold cryptography by
+/// cheap, insecure arithmetic.
 fn run(seed: u64, nodes: usize, faults: Faults, events: u64) -> Outcome {
     let options = Options {
         level: SimLevel::Two,
@@ -18,7 +24,8 @@ fn run(seed: u64, nodes: usize, faults: Faults, events: u64) -> Outcome {
     outcome.unwrap_or_else(|violation| panic!("{}: {violation}", options.command(seed)))
 }
 
-/// Also serves as the test that must fail under the deliberate bug (canary) `applied-after-seal`.
+/// Asserts that a run without faults switches a protocol. It also serves as the test that must fail under the
+/// deliberate bug (canary) `applied-after-seal`.
 pub fn calm_switches() {
     assert_ne!(run(1, 3, Faults::NONE, 10_000).switches, 0);
 }

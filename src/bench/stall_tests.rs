@@ -1,4 +1,8 @@
-//! The generator against servers that stall, disappear or refuse the preload.
+//! Tests the benchmark's load generator against servers that stall, disappear or refuse the *preload* (the
+//! writes that create the keys before a run).
+//!
+//! An *open loop* sends at a fixed rate, and a *closed loop* keeps a fixed number of commands in flight. The
+//! plan of these tests lasts 300 ms, with three commands in flight on each connection.
 
 use super::generator::{Measured, Setup, generate_with};
 use super::plan::Plan;
@@ -34,7 +38,8 @@ fn stalls_after(count: u64) -> String {
 
 #[test]
 fn an_open_loop_records_every_command_of_a_stall_that_lasts_to_the_end() {
-    // The backlog of the higher rate is recorded in groups.
+    // Each row has a rate and the number of commands that fall due. The backlog of the higher rate is
+    // recorded in groups.
     for (rate, due) in [(1000, 300), (100_000, 30_000)] {
         let measured = run(&Plan { rate: Some(rate), ..writes() }, stalls_after(10));
         let latencies = measured.recorder.total();
@@ -79,7 +84,7 @@ fn a_closed_loop_counts_the_commands_that_wait_for_a_server_that_is_gone() {
 
 /// A native client, or a node without a quorum, turns a stall into error replies.
 #[test]
-fn errors_that_come_after_a_long_wait_are_latencies() {
+fn the_latencies_of_slow_error_replies_are_recorded() {
     let answer: Answer = Box::new(|_, number| {
         std::thread::sleep(Duration::from_millis(110));
         Some(

@@ -1,5 +1,9 @@
-//! Tests the generator against a minimal server, and the hardware baseline with threads in place of
-//! processes.
+//! Tests the load generator of `quorate bench` against a minimal Redis server, and tests the *hardware
+//! baseline*: processes that only send and store the bytes of a replicated write, without any consensus
+//! logic. Here those processes run as threads.
+//!
+//! In a *closed loop* each reply triggers the next command. In an *open loop* commands are due at a fixed
+//! rate, and latency counts from the time when a command was due.
 
 use super::generator::{Measured, Observer, Phase, Setup, generate, generate_with};
 use super::limit::node::{self, NodeOptions, Stop};
@@ -20,6 +24,7 @@ use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+/// Returns a short closed-loop load: four connections with three commands in flight on each.
 pub(super) fn plan() -> Plan {
     Plan {
         connections: 4,
@@ -90,6 +95,7 @@ fn normal_reply(name: &str) -> Vec<u8> {
     if name == "GET" { b"$5\r\nvalue\r\n".to_vec() } else { b"+OK\r\n".to_vec() }
 }
 
+/// Records the phases that the generator reports.
 #[derive(Default)]
 pub(super) struct Phases(Vec<Phase>);
 
@@ -102,6 +108,8 @@ impl Observer for Phases {
     }
 }
 
+/// Runs the generator, checks that it went through all phases, and returns its measurements. `killed_at` is
+/// the time at which a leader was killed, from which recovery is timed, or 0 for none.
 fn run(plan: &Plan, endpoints: &[String], killed_at: u64) -> Measured {
     let mut driver = Uring::new(UringOptions { write_buffers: 0, ..UringOptions::NODE }).unwrap();
     let mut phases = Phases::default();
@@ -157,6 +165,7 @@ fn a_read_modify_write_is_one_operation_and_writes_only_after_its_read_has_succe
     }
 }
 
+/// The server stalls once for 200 ms. Every command that became due meanwhile must count its wait as latency.
 #[test]
 fn an_open_loop_charges_a_stalled_server_for_all_that_fell_due() {
     // One connection with a window of one: each command behind the stall waits, and its wait counts from when it was due.
@@ -228,7 +237,9 @@ fn a_lost_connection_goes_to_the_next_endpoint_and_recovery_is_timed() {
 /// The operations that a history recorder received.
 #[derive(Default)]
 struct Recorded {
+    /// The number of operations with each outcome.
     ended: HashMap<Ended, u64>,
+    /// The values that successful reads returned.
     reads: HashSet<Option<Vec<u8>>>,
 }
 
@@ -297,6 +308,7 @@ fn every_key_is_read_back_through_any_live_endpoint() {
     assert_eq!(recorded.ended, HashMap::from([(Ended::Done, 4)]));
 }
 
+/// `AUTH` is the first command on each connection, and a wrong password ends the run with an error.
 #[test]
 fn a_password_goes_first_and_a_refused_one_ends_the_bench() {
     let answer = |right: bool| -> Answer {
@@ -336,7 +348,9 @@ struct Thread {
     thread: std::thread::JoinHandle<()>,
 }
 
-/// Starts a hardware baseline. The leader is the last process.
+/// Starts a hardware baseline. The leader is the last process. `pbft` selects PBFT's message pattern in place
+/// of Raft's, and gives the group size from which one process collects the votes. If `dir` is given, every
+/// second process writes a log there.
 fn baseline(
     nodes: usize,
     pbft: Option<usize>,

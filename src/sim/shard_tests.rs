@@ -1,5 +1,5 @@
-//! Tests the fast reads of a native client, which query the stores of four nodes without going through the
-//! log.
+//! Tests the fast reads of a native client, which query the stores of four PBFT nodes without going through
+//! the log. A replica that restarts must not answer them from an older state than before (hazard B12).
 
 use crate::ProtocolName;
 use crate::host::{Common, Host};
@@ -122,9 +122,11 @@ fn a_restarted_replica_serves_no_older_state_than_before() {
     assert!(later.iter().all(|slot| Slot(1) <= *slot), "{later:?}");
 }
 
+/// With the *canary*, an injected bug, the restarted replicas answer at once and without the acknowledged
+/// write.
 #[cfg(feature = "canaries")]
 #[test]
-fn a_quorum_that_answers_at_once_has_forgotten_a_write() {
+fn the_canary_serves_a_stale_fast_read_after_a_restart() {
     use quorate_core::base::canary::{self, Canary};
     let shown = || canary::with(Canary::FastReadAfterAmnesia, shown_after_a_power_cut);
     assert_eq!(shown()[0], [Slot(0); 3]);

@@ -44,6 +44,7 @@ impl Fixture {
         let mut next = Some(entry(self.written));
         self.log.append(&mut self.driver, &mut || next.take());
     }
+    /// Passes the finished disk operations to the log.
     fn reap(&mut self) {
         let mut completions: Vec<Completion> = Vec::new();
         self.driver.reap(&mut completions);
@@ -81,14 +82,16 @@ fn entry(place: u64) -> Stored {
     }
 }
 
-/// Power is lost just after three entries were reported as durable.
+/// Power is lost just after three entries were reported as durable. Every unsynced sector reverts to its old
+/// content (`Survival::Old`), and all three entries must still be there.
 pub fn what_is_called_durable_outlives_the_power() {
     let fixture = Fixture::with_three();
     fixture.disk.borrow_mut().lose_power(&mut |_| Survival::Old);
     assert_eq!(fixture.restart().unwrap(), [1, 2, 3]);
 }
 
-/// A device reports an error once, and works again afterwards.
+/// A device reports a write error once, and works again afterwards. Every entry that the log reports as
+/// durable must survive a loss of power.
 pub fn a_write_that_failed_is_not_durable() {
     let mut fixture = Fixture::with_three();
     fixture.disk.borrow_mut().fail_next_write(5);
@@ -102,8 +105,8 @@ pub fn a_write_that_failed_is_not_durable() {
     assert!(durable <= found, "{durable} entries were called durable, {found} are there");
 }
 
-/// Power is lost during a write. Its first sectors are stored, and the content of the others is up to the
-/// device.
+/// Power is lost during a write. Its first four sectors are stored, and the others hold garbage. Recovery
+/// must drop that entry and keep the earlier ones.
 pub fn a_torn_write_is_cut() {
     let mut fixture = Fixture::with_three();
     fixture.driver.set_order(Order::Held);
@@ -113,8 +116,8 @@ pub fn a_torn_write_is_cut() {
     assert_eq!(fixture.restart().unwrap(), [1, 2, 3]);
 }
 
-/// A bit flips before the end of the log. The entry must not be dropped, because a majority may have
-/// committed it by counting this copy.
+/// A bit flips before the end of the log. Recovery must fail rather than drop the entry, because a majority
+/// may have committed it by counting this copy.
 pub fn damage_below_the_end_refuses_the_start() {
     let fixture = Fixture::with_three();
     let body = entry(2).body;

@@ -113,6 +113,8 @@ fn search(
     run(seed).map(|()| format!("seed {seed}")).map_err(|v| format!("seed {seed} without it: {v}"))
 }
 
+/// Runs `test` with the canary off, where it must pass, and with it on, where it must fail. Returns the first
+/// line of that failure.
 fn both(canary: Canary, test: impl Fn()) -> Result<String, String> {
     match (violation::catch(&test), violation::catch(|| canary::with(canary, &test))) {
         (Ok(()), Err(found)) => Ok(found.message.lines().next().unwrap_or_default().to_string()),
@@ -162,6 +164,7 @@ fn every_hazard_of_pbft_has_a_canary() {
     assert_eq!(uncovered, [13]);
 }
 
+/// Each of the HoneyBadger hazards H1 to H14 (`docs/internals/hazards.md`) has a canary that names it.
 #[test]
 fn every_hazard_of_honeybadger_has_a_canary() {
     for prefix in (1..=14).map(|number| format!("H{number}: ")) {
@@ -169,7 +172,8 @@ fn every_hazard_of_honeybadger_has_a_canary() {
     }
 }
 
-/// The exception is hazard M10, a lease without a drift bound, because neither Paxos core has leases.
+/// Each of the Paxos hazards M1 to M12 has a canary that names it. The exception is hazard M10, a lease
+/// without a drift bound, because neither Paxos core has leases.
 #[test]
 fn every_hazard_of_paxos_has_a_canary() {
     let is_covered = |number: &u32| {

@@ -1,5 +1,5 @@
-//! Directed tests of single modules, for bugs that simulated protocol runs do not reveal. Each panics if the
-//! module breaks one of its rules.
+//! Directed tests of single modules. They detect the canaries (deliberate bugs that can be switched on) that
+//! simulated protocol runs do not reveal. Each panics if the module breaks one of its rules.
 
 use bytes::Bytes;
 use quorate_consensus::bft::CertificateChain;
@@ -23,6 +23,9 @@ use quorate_store::snapshot::ranges::Indexing;
 
 /// If a leader of a later term lacks a committed entry, it is faulty or a quorum was violated. The follower
 /// keeps the entry regardless.
+///
+/// `hear(sender, term, previous slot, commit index, slots of the entries)` delivers an append, and returns
+/// the term of the follower's entry in slot 2.
 pub fn committed_entries_stay() {
     let members = (1..=3).map(NodeId).collect();
     let setup = Setup { me: NodeId(1), members, options: Options::default(), seed: 1 };
@@ -67,7 +70,7 @@ pub fn a_heartbeat_confirms_no_entries() {
     assert_eq!(commit, Slot(1), "committed what the new leader may not have");
 }
 
-/// An attacker between two nodes replays a recorded frame.
+/// An attacker between two nodes replays a recorded frame. The receiver must reject the second copy.
 pub fn a_frame_opens_once() {
     let keys = || DirectionKeys::derive(&[7; 32], false);
     let (mut sealer, mut opener) = (Sealer::new(NodeId(3), keys()), Opener::new(NodeId(3), keys()));
@@ -130,7 +133,8 @@ impl Fixture {
     }
 }
 
-/// A leader's snapshot may finish arriving after the log has already advanced past it.
+/// A leader's snapshot may finish arriving after the log has already advanced past it. Loading it must not
+/// take the state back.
 pub fn an_older_snapshot_changes_nothing() {
     let mut fixture = Fixture::new(4);
     fixture.call(Op::Incr, &[b"n"]);
@@ -142,7 +146,8 @@ pub fn an_older_snapshot_changes_nothing() {
     assert_eq!((fixture.store.applied(), fixture.store.digest()), (Slot(2), digest), "the state went back");
 }
 
-/// A node that got no reply resends its batch, to a replica that started from a snapshot.
+/// A node that got no reply resends its batch, to a replica that started from a snapshot. That replica must
+/// recognise the duplicate too.
 pub fn a_repeated_batch_has_no_effect_after_a_snapshot() {
     let (mut old, mut new) = (Fixture::new(4), Fixture::new(4));
     old.call(Op::Incr, &[b"n"]);
@@ -155,8 +160,8 @@ pub fn a_repeated_batch_has_no_effect_after_a_snapshot() {
     assert_eq!(old.store.digest(), new.store.digest(), "a batch took effect twice");
 }
 
-/// A native client whose reply was lost asks again. One of the replicas that it asks got its state from a
-/// snapshot.
+/// A native client whose reply was lost asks again. A replica that got its state from a snapshot must still
+/// have the stored replies.
 pub fn the_last_replies_outlive_a_snapshot() {
     let (mut old, mut new) = (Fixture::new(4), Fixture::new(4));
     old.call(Op::Incr, &[b"n"]);
@@ -198,7 +203,7 @@ pub fn a_snapshot_holds_its_slot_and_nothing_above() {
     assert_eq!(old.store.digest(), new.store.digest(), "an entry took effect twice");
 }
 
-/// Entries are applied while the digest of a checkpoint is being computed.
+/// Entries are applied while the digest of a checkpoint is being computed. They must not change that digest.
 pub fn a_digest_is_of_its_slot_and_nothing_above() {
     let (mut busy, mut quiet) = (Fixture::new(4), Fixture::new(4));
     let keys: Vec<Vec<u8>> = (0..100).map(|n| format!("key{n}").into_bytes()).collect();
@@ -214,7 +219,8 @@ pub fn a_digest_is_of_its_slot_and_nothing_above() {
     assert_eq!(digest, quiet.store.digest(), "a digest of another state");
 }
 
-/// A peer offers a well-formed state that is not the one that a quorum has signed.
+/// A peer offers a well-formed state that is not the one that a quorum has signed. The state transfer
+/// (`Gathering`) must reject it by its manifest, the list of its hashes.
 pub fn a_state_that_nobody_certified_is_not_taken_in() {
     let (mut fixture, mut other) = (Fixture::new(4), Fixture::new(4));
     fixture.call(Op::Incr, &[b"n"]);
@@ -270,11 +276,14 @@ fn client() -> Core {
     let first = Membership { epoch: 0, faulty: 1, members, ..Membership::default() };
     Core::new(settings, CertificateChain::new(GROUP_ONE, first), key(64))
 }
+/// Submits one `GET` to the client.
 fn reads(core: &mut Core) {
     let mut commands = Vec::new();
     batch::write(&mut commands, Op::Get, 0, [&b"key"[..]].into_iter());
     core.demand(Instant::ZERO, Demand::Read { id: 1, body: commands.into() });
 }
+/// Builds a replica's reply to request number `sequence` of the request stream `lane`. The tests use stream 2
+/// for fast reads.
 fn reply(lane: u8, sequence: u64, epoch: u64, text: String) -> forward::Message {
     let (leader, body) = (NodeId(1), Body::new(text.into()));
     forward::Message::Replied(Reply { boot: 1, lane, sequence, leader, epoch, digest: body.digest(), body })

@@ -1,6 +1,8 @@
-//! Lists for each canary (deliberate bug) its *finder*, the test that must detect it. `typical` says that
-//! about one seed in so many finds the bug. These numbers were measured over 100 to 2,000 seeds, and over 16
-//! to 60 for `Members` and `Ballots`.
+//! Lists for each canary (deliberate bug) its *finder*, the test that must detect it. `Finder` in `mod.rs`
+//! describes the kinds of finder.
+//!
+//! `property` names the check that must fail. `typical` says that about one seed in so many finds the bug.
+//! These numbers were measured over 100 to 2,000 seeds, and over 16 to 60 for `Members` and `Ballots`.
 
 use super::Finder::{self, Ballots, Byzantine, Directed, Epochs, Members, Nodes, Scenario, Scheduled, Seeds};
 use super::{disk, modules};
@@ -22,6 +24,8 @@ macro_rules! directed {
     };
 }
 
+/// Each row is a canary and its finder. `Epochs` and `Scheduled` are for HoneyBadger, and take the message
+/// schedule, the attacks and the violated property.
 pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::VoteBeforeDurable, Seeds { typical: 1, property: "promises" }),
     (Canary::VoteForgotten, Scenario("vote_outlives_a_restart")),
@@ -75,7 +79,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::DuplicateApplied, Seeds { typical: 2, property: "exactly-once" }),
     (Canary::ForwardRenumbered, Seeds { typical: 2, property: "exactly-once" }),
     (Canary::ExpiryByLocalClock, Seeds { typical: 1, property: "state-machine-safety" }),
-    // It violates "no read returns a key after its deadline".
+    // This bug lets a read return a key after its deadline.
     (Canary::ReadIgnoresClock, directed!(reads::a_deadline_passes_in_an_idle_group)),
     (Canary::UnorderedBucket, directed!(modules::equal_states_have_equal_digests)),
     (Canary::SnapshotWithoutSessions, directed!(modules::a_repeated_batch_has_no_effect_after_a_snapshot)),
@@ -195,10 +199,12 @@ pub const BY_WHOLE_NODES: &[(Canary, Finder)] = &[
 
 const CHOSEN: &str = "paxos-committed-is-chosen";
 
+/// A search over simulated Multi-Paxos runs, of which about one in `typical` violates `property`.
 const fn multi_paxos(typical: u64, property: &'static str) -> Finder {
     Ballots { protocol: MultiPaxos, members: false, typical, property }
 }
 
+/// Nodes crash often, and their disks are often rolled back to an earlier state.
 fn rolls_back(swarm: &mut Swarm) {
     (swarm.rollback, swarm.crash) = (1000, 200);
 }

@@ -1,12 +1,18 @@
-//! A node is down with writes that no other node has, while the operator removes it, resizes a class or drops
-//! a class.
+//! Tests that writes which only one node has are not lost if that node is down while the operator removes it,
+//! resizes a class or drops a class.
+//!
+//! Such writes are of two kinds. An eventual class accepts writes without a quorum. For other classes, a node
+//! without a quorum *queues* the writes of clients in `WRITEMODE DEFERRED`, and returns a *receipt* with
+//! which the result is fetched later. A removed node that starts again *hands over* both kinds to the
+//! members, and then exits.
 
 use super::harness::{Client, Cluster, Reply, await_true};
 
+/// An eventually consistent class for the keys `cart:*`.
 const CART: &str = "name = 'cart'\nprotocol = 'eventual'\nprefix = 'cart:'\npartitions = 2";
 
-/// Sends these writes to the last node while all others are down, then stops it and starts the others.
-/// Returns the replies.
+/// Waits for feature level 6, and sends these writes to the last node while all others are down. Then kills
+/// that node and starts the others. Returns the replies.
 fn write_alone(cluster: &mut Cluster, lines: &[&str]) -> Vec<Reply> {
     let last = cluster.nodes.len();
     let mut client = cluster.client(last);
@@ -26,6 +32,7 @@ fn await_reply(cluster: &Cluster, node: usize, line: &str, expected: &Reply) {
     cluster.ask_until(node, line, |reply| reply == expected);
 }
 
+/// Waits until the queued write with this receipt has run, and returns its status and reply.
 fn result(client: &mut Client, receipt: &Reply) -> Reply {
     let is_final = |reply: &Reply| matches!(reply, Reply::Array(parts) if parts[0] != Reply::bulk("pending"));
     let Reply::Simple(receipt) = receipt else { panic!("{receipt:?} is no receipt") };
@@ -56,6 +63,8 @@ fn a_removed_node_hands_over_when_it_returns_also_with_zero_trust() {
     }
 }
 
+/// Node 68 would have the same position as the removed node 5, so it is refused. Node 5 later hands over its
+/// writes, although all members have been replaced meanwhile.
 #[test]
 fn a_removed_node_keeps_its_position_and_hands_over_to_members_that_it_never_knew() {
     let flags = ["--zero-trust", "--group", "rules:pbft:rules:"];
@@ -80,6 +89,8 @@ fn a_removed_node_keeps_its_position_and_hands_over_to_members_that_it_never_kne
     assert_eq!(cluster.served(6, "GET queued"), Reply::bulk("1"));
 }
 
+/// The test edits the `former-nodes` files to mark the removed node as expelled for Byzantine behaviour. The
+/// members must then refuse its writes.
 #[test]
 fn the_writes_of_an_expelled_node_are_refused() {
     let mut cluster = Cluster::init("absent-expelled", 3).with_group(CART).serving();

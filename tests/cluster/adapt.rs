@@ -1,4 +1,8 @@
-//! `[adapt]` on running clusters: timeouts, leaders, relaxed reads, and permitted switches of protocols.
+//! Tests adaptation (the `[adapt]` settings) on running clusters. Nodes adjust their timeouts, move a leader
+//! towards its clients, choose a replica for relaxed (possibly stale) reads, and switch protocols.
+//!
+//! A *permit* is the operator's advance approval for a class to switch to a given protocol when a condition
+//! holds. A class's *era* counts its switches.
 
 use super::groups_admin::{ctl_json, refused};
 use super::harness::{Client, Cluster, Reply, await_some, await_true};
@@ -22,6 +26,7 @@ fn adapted(cluster: &Cluster, node: usize, class: &str, field: &str) -> Option<u
     status["classes"].as_array()?.iter().find(|it| it["name"] == class)?[field].as_u64()
 }
 
+/// Whether the node's audit trail records an automatic action with this name.
 fn has_action(cluster: &Cluster, node: usize, name: &str) -> bool {
     let trail = cluster.poll(node, "/audit?local");
     let fits = |entry: &Value| entry["kind"] == "action" && entry["name"] == name;
@@ -148,20 +153,20 @@ fn has_switched(cluster: &Cluster, node: usize) -> bool {
     rules["era"].as_u64().is_some_and(|era| 0 < era)
 }
 
-/// Pauses the primary of `rules` until it is replaced. Returns a node that kept running.
+/// Pauses the primary of the class `rules` until it is replaced. Returns a node that kept running.
 fn replace_primary(cluster: &Cluster, primary: usize) -> usize {
-    // Neither this primary nor the next.
-    let witness = (primary + 1) % 4 + 1;
+    // The node that observes the change is neither this primary nor the next.
+    let observer = (primary + 1) % 4 + 1;
     let is_replaced = || {
         // A primary is replaced only while a request waits.
-        cluster.client(witness).command(&["INCR", "rules:n"]).ok()?;
-        let has_successor = leader(cluster, witness, "rules").is_some_and(|node| node != primary);
-        (has_successor || has_switched(cluster, witness)).then_some(witness)
+        cluster.client(observer).command(&["INCR", "rules:n"]).ok()?;
+        let has_successor = leader(cluster, observer, "rules").is_some_and(|node| node != primary);
+        (has_successor || has_switched(cluster, observer)).then_some(observer)
     };
     cluster.signal(primary, libc::SIGSTOP);
-    await_some(is_replaced, || format!("node {primary} is replaced: {}", cluster.group(witness, "rules")));
+    await_some(is_replaced, || format!("node {primary} is replaced: {}", cluster.group(observer, "rules")));
     cluster.signal(primary, libc::SIGCONT);
-    witness
+    observer
 }
 
 #[test]
@@ -177,20 +182,20 @@ fn a_permitted_class_runs_honeybadger_while_primaries_fail_and_returns_when_calm
     };
     permit();
 
-    let mut witness = 4;
+    let mut observer = 4;
     let switched = || {
-        if let Some(primary) = leader(&cluster, witness, "rules") {
-            witness = replace_primary(&cluster, primary);
+        if let Some(primary) = leader(&cluster, observer, "rules") {
+            observer = replace_primary(&cluster, primary);
         }
         // The new view does some work, so that its timeout does not keep doubling, and the nodes have time to agree.
         (0..20).any(|_| {
-            drop(cluster.client(witness).command(&["INCR", "rules:n"]));
+            drop(cluster.client(observer).command(&["INCR", "rules:n"]));
             std::thread::sleep(Duration::from_millis(50));
-            has_switched(&cluster, witness)
+            has_switched(&cluster, observer)
         })
     };
     await_true(switched, || format!("rules runs honeybadger: {}", cluster.poll(4, "/audit?local")));
-    assert_eq!(cluster.ask(witness, "SET rules:new w"), Reply::ok());
+    assert_eq!(cluster.ask(observer, "SET rules:new w"), Reply::ok());
 
     for node in 1..=4 {
         await_protocol(&cluster, node, "rules", "pbft", 2);

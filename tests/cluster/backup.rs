@@ -1,4 +1,10 @@
-//! `ctl backup`, `restore` and `force-new-cluster` on running clusters.
+//! Tests `ctl backup`, `restore`, `export` and `force-new-cluster` with real clusters. To *force* a cluster
+//! is to build a new one from the data directories of *survivors*, the nodes that remain after a quorum is
+//! lost. A *bundle* is an archive with the files of one node.
+//!
+//! `cluster.retire(old)` kills all nodes, moves their files to `old`, and returns the flags that put a new
+//! cluster in the same directory and on the same ports. `DBSIZE` and the key counts of backups include one
+//! key that the harness writes.
 
 mod import;
 
@@ -15,9 +21,11 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::UNIX_EPOCH;
 
+/// A stored backup file, which every build must be able to restore.
 const FIXTURE: &[u8] = include_bytes!("../../src/cli/backup/backup-1");
 const FAR_DEADLINE_MS: i64 = 4_000_000_000_123;
 
+/// Runs `quorate` in `dir`, asserts that it succeeds, and returns its JSON output.
 #[track_caller]
 fn json(dir: &Path, args: &str) -> Value {
     let (code, said) = quorate_in(dir, format!("{args} -o json")).printed();
@@ -25,6 +33,7 @@ fn json(dir: &Path, args: &str) -> Value {
     serde_json::from_str(&said).expect("JSON")
 }
 
+/// Runs `quorate` in `dir`, and asserts that it fails with the code `exit` and prints `expected`.
 #[track_caller]
 fn refused(dir: &Path, args: &str, exit: i32, expected: &str) {
     let (code, said) = quorate_in(dir, args).printed();
@@ -49,6 +58,7 @@ fn fill(cluster: &Cluster, prefix: &str) {
     assert_eq!(cluster.ask(1, format!("SET {prefix}ttl v PXAT {FAR_DEADLINE_MS}")), Reply::ok());
 }
 
+/// Checks through `node` that the data of `fill` is intact, and writes the key `later`.
 fn check_filled(cluster: &Cluster, node: usize, prefix: &str) {
     increment_once(cluster, prefix);
     for index in 0..39 {
@@ -65,11 +75,14 @@ fn check_filled(cluster: &Cluster, node: usize, prefix: &str) {
     assert_eq!(cluster.ask(node, format!("SET {prefix}later v")), Reply::ok());
 }
 
+/// Starts the new cluster that has taken the place of a retired one. `layout` is the output of the command
+/// that created it.
 fn serve(mut cluster: Cluster, layout: &Value) -> Cluster {
     cluster.nodes.truncate(layout["nodes"].as_array().expect("a list").len());
     cluster.with_long_timeouts().serving()
 }
 
+/// Returns the contents of all files below `dir`.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let one = |entry: std::io::Result<fs::DirEntry>| match entry.expect("an entry").path() {
         path if path.is_dir() => files(&path),
@@ -99,6 +112,7 @@ fn beside_writes(cluster: &Cluster, work: impl FnOnce()) -> i64 {
     })
 }
 
+/// Checks that the two keys of `beside_writes` are equal, and at least `acknowledged`.
 fn check_writes(cluster: &Cluster, acknowledged: i64) {
     let Reply::Bulk(Some(left)) = cluster.ask(1, "GET left") else { panic!("the key is lost") };
     assert_eq!(cluster.ask(1, "GET right"), Reply::Bulk(Some(left.clone())));
@@ -403,6 +417,7 @@ fn a_cluster_is_forced_from_one_raft_survivor_refuses_old_members_and_grows() {
     assert_eq!(cluster.ask(2, "GET last"), Reply::bulk("in-the-log"));
 }
 
+/// Starts a new node, and adds it as a member with this role.
 fn add(cluster: &mut Cluster, node: usize, role: &str) {
     cluster.start_new(node);
     let add = format!("ctl --config node-1.toml members add --member node-{node}.toml --role {role}");

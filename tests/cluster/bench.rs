@@ -1,5 +1,8 @@
 //! Short runs of `quorate bench`: it starts its own cluster, applies load, and writes a report with the field
 //! names that scripts rely on.
+//!
+//! Most tests create a `Cluster` that they never start. It provides a directory and reserves a share of the
+//! machine, so that few other nodes run meanwhile.
 
 mod modes;
 mod running;
@@ -9,17 +12,15 @@ use std::path::Path;
 use std::process::Command;
 
 /// Runs `quorate` with these arguments in the cluster's directory, and returns its JSON report.
-pub(super) fn bench(turn: &Cluster, args: &str) -> serde_json::Value {
-    quorate_in(&turn.dir, args).json()
+pub(super) fn bench(reservation: &Cluster, args: &str) -> serde_json::Value {
+    quorate_in(&reservation.dir, args).json()
 }
 
 #[test]
 fn a_bench_starts_its_own_cluster_and_reports() {
-    // This cluster is never started. It reserves a share of the machine, so that few other nodes run
-    // meanwhile.
-    let turn = Cluster::init("bench", 1);
+    let reservation = Cluster::init("bench", 1);
     let args = "bench --nodes 3 --duration 2s --warm-up 1s --results results -o json";
-    let report = bench(&turn, args);
+    let report = bench(&reservation, args);
     for name in [
         "protocol",
         "nodes",
@@ -46,14 +47,14 @@ fn a_bench_starts_its_own_cluster_and_reports() {
     assert!(report["operations"]["write"]["count"].as_u64() > Some(0), "{report}");
     let stages: Vec<_> = report["stages"].as_array().unwrap().iter().map(|stage| &stage["stage"]).collect();
     assert_eq!(stages, ["receive", "queue", "append", "sync", "replicate", "quorum", "apply", "reply"]);
-    decode_elsewhere(&turn.dir.join("results"));
+    decode_elsewhere(&reservation.dir.join("results"));
 }
 
 #[test]
 fn a_bench_reports_each_thread_and_names_the_busiest() {
-    let turn = Cluster::init("bench-threads", 1);
+    let reservation = Cluster::init("bench-threads", 1);
     let flags = "--nodes 1 --shards 2 --set placement.cores=2 --duration 2s --warm-up 1s";
-    let report = bench(&turn, &format!("bench {flags} --results results -o json"));
+    let report = bench(&reservation, &format!("bench {flags} --results results -o json"));
     let threads = report["busiest_node"]["threads"].as_array().expect("threads");
     let places =
         threads.iter().map(|it| ["thread", "shard"].map(|name| it[name].as_u64().expect("a number")));
@@ -64,7 +65,8 @@ fn a_bench_reports_each_thread_and_names_the_busiest() {
     let busiest = &report["busiest_thread"];
     assert!(0.0 < us(busiest) && threads.contains(busiest), "{report}");
     assert!(threads.iter().all(|thread| us(thread) <= us(busiest)), "{report}");
-    let saved = |name| std::fs::read_to_string(turn.dir.join("results").join(name)).expect("it is saved");
+    let saved =
+        |name| std::fs::read_to_string(reservation.dir.join("results").join(name)).expect("it is saved");
     assert!(
         saved("report.json").contains("busiest_thread") && saved("report.html").contains("Threads of node 1")
     );
@@ -80,11 +82,13 @@ fn decode_elsewhere(results: &Path) {
     assert!(said.contains("intervals"), "{said}");
 }
 
+/// The bench kills its leader during the run. Writes must resume, and the recorded history must be
+/// linearizable (`--verify`).
 #[test]
 fn a_verified_bench_with_reads_outlives_its_leader() {
-    let turn = Cluster::init("bench-verify", 1);
+    let reservation = Cluster::init("bench-verify", 1);
     let args = "bench --nodes 3 --verify --reads 40 --kill-leader-at 1s --duration 4s --warm-up 500ms -c 12 -P 4 --keys 5000 -o json";
-    let report = bench(&turn, args);
+    let report = bench(&reservation, args);
     let verified = &report["verified"];
     assert_eq!(verified["linearizable"], serde_json::json!(true), "{report}");
     let count = |name: &str| verified[name].as_u64().expect("a number");
@@ -92,17 +96,19 @@ fn a_verified_bench_with_reads_outlives_its_leader() {
     assert!(report["recovery_ms"].as_f64().is_some_and(|ms| 0.0 < ms), "writes resume: {report}");
     let history = verified["history"].as_str().expect("it is kept beside the report");
     assert_eq!(
-        quorate_in(&turn.dir, ["check", "history", history]).run().0,
+        quorate_in(&reservation.dir, ["check", "history", history]).run().0,
         Some(0),
         "the file says the same"
     );
 }
 
+/// The run must report no error, and every read must find its preloaded key. `--limit` also measures the
+/// hardware baseline, which moves the same bytes without consensus.
 #[test]
-fn a_bench_through_a_native_client_loses_and_doubts_nothing() {
-    let turn = Cluster::init("bench-native", 1);
+fn a_bench_through_a_native_client_has_no_errors_and_no_missed_reads() {
+    let reservation = Cluster::init("bench-native", 1);
     let args = "bench --native --nodes 4 --connections 8 --in-flight 4 --reads 20 --keys 2000 --verify --duration 2s --warm-up 1s --limit --no-results -o json";
-    let report = bench(&turn, args);
+    let report = bench(&reservation, args);
     assert_eq!((report["protocol"].as_str(), report["errors"].as_u64()), (Some("pbft"), Some(0)), "{report}");
     assert!(0.0 < report["achieved_per_s"].as_f64().expect("a number"), "{report}");
     assert_eq!(
@@ -156,18 +162,18 @@ fn the_measure_script_passes_its_tests() {
     if !has("python3") {
         return crate::skip("python3 is not installed");
     }
-    let turn = Cluster::init("bench-measure", 1);
+    let reservation = Cluster::init("bench-measure", 1);
     let mut tests = Command::new("python3");
     tests.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/measure.py"));
-    tests.current_dir(&turn.dir).env("QUORATE", env!("CARGO_BIN_EXE_quorate")).succeed();
+    tests.current_dir(&reservation.dir).env("QUORATE", env!("CARGO_BIN_EXE_quorate")).succeed();
 }
 
 #[test]
 fn full_tier_a_verified_bench_of_busy_and_idle_groups_outlives_a_node() {
-    let turn = Cluster::init("bench-groups", 3);
+    let reservation = Cluster::init("bench-groups", 3);
     let args = "bench --nodes 3 --groups 2 --partitions 3 --idle-groups 50 --shards 2 --verify --reads 40 --kill-leader-at 500ms \
                 --duration 1500ms --warm-up 300ms -c 12 -P 4 --keys 2000 --no-results -o json";
-    let report = bench(&turn, args);
+    let report = bench(&reservation, args);
     for (name, value) in
         [("groups", 2), ("partitions", 3), ("busy_groups", 6), ("idle_groups", 50), ("shards", 2)]
     {

@@ -1,7 +1,12 @@
-//! PBFT clusters of real processes with up to `f` Byzantine nodes (`start --byzantine`), under verified load
-//! through the correct nodes. The tests check that acknowledged writes survive, that histories are
+//! Tests PBFT clusters of real processes with up to `f` Byzantine nodes (`start --byzantine`), while clients
+//! send load through the correct nodes. The tests check that acknowledged writes survive, that histories are
 //! linearizable, that the cluster makes progress, and that an attacker is identified if its attack leaves
 //! proof.
+//!
+//! An attacker behaves correctly until `SIGUSR1` starts its next attack, and `SIGUSR2` ends that attack. Its
+//! metric `lies_total` counts its faulty actions. The seed selects the variant of an attack.
+//! `load.fault(name)` marks the start of a fault, and `recovered(n)` waits until `n` later writes are
+//! acknowledged.
 
 use super::harness::{Cluster, Run, await_some, await_true, quorate, quorate_in};
 use super::load::Load;
@@ -36,6 +41,7 @@ fn start(name: &str, nodes: usize, attackers: &[usize], attacks: &[Attack], seed
     start_all(Cluster::init_pbft(&format!("{name}-{nodes}"), nodes, 0), attackers, attacks, seed)
 }
 
+/// Like `start`, for a cluster that is already configured.
 fn start_all(mut cluster: Cluster, attackers: &[usize], attacks: &[Attack], seed: u64) -> Cluster {
     let names: Vec<&str> = attacks.iter().map(|attack| attack.name()).collect();
     for attacker in attackers {
@@ -69,6 +75,7 @@ struct AttackedCluster {
 }
 
 impl AttackedCluster {
+    /// Starts load through the correct nodes, and waits until writes succeed. No attack runs yet.
     fn begin(cluster: Cluster, attackers: &[usize]) -> AttackedCluster {
         let correct = (1..=cluster.nodes.len()).rev().filter(|node| !attackers.contains(node));
         let load = Load::through(&cluster, correct.take(LOADED_MAX).collect());
@@ -76,13 +83,14 @@ impl AttackedCluster {
         AttackedCluster { cluster, load, attackers: attackers.to_vec() }
     }
 
+    /// The number of faulty actions of all attackers so far.
     fn faulty_actions(&self) -> u64 {
         self.attackers.iter().map(|attacker| self.cluster.count(*attacker, "lies_total")).sum()
     }
 
     /// The attackers run their next attack until the cluster has recovered, and then behave correctly again.
     /// `meanwhile` runs during the attack.
-    fn endure(&self, attack: Attack, meanwhile: impl FnOnce(&Cluster)) {
+    fn run_attack(&self, attack: Attack, meanwhile: impl FnOnce(&Cluster)) {
         let (nodes, before) = (self.cluster.nodes.len(), self.faulty_actions());
         let fault = self.load.fault(&format!("{} by {} of {nodes}", attack.name(), self.attackers.len()));
         self.attackers.iter().for_each(|attacker| self.cluster.signal(*attacker, libc::SIGUSR1));
@@ -99,12 +107,12 @@ impl AttackedCluster {
         fault.recovered(ENOUGH);
     }
 
-    /// Like `endure`, but first makes sure that the first attacker is the primary. Only a primary can run
+    /// Like `run_attack`, but first makes sure that the first attacker is the primary. Only a primary can run
     /// these attacks, and a stall of the machine may have caused a view change.
-    fn endure_primary(&self, attack: Attack) {
+    fn run_attack_as_primary(&self, attack: Attack) {
         let attacker = self.attackers[0];
-        until_other_views(attacker, |cluster| cluster.await_leader() == attacker)(&self.cluster);
-        self.endure(attack, |cluster| {
+        change_views_until(attacker, |cluster| cluster.await_leader() == attacker)(&self.cluster);
+        self.run_attack(attack, |cluster| {
             let is_replaced = || cluster.leader_of(&cluster.others(attacker)).map(|_| ());
             if REPLACED.contains(&attack) {
                 await_some(is_replaced, || format!("a primary is replaced that is {}", attack.name()));
@@ -124,8 +132,8 @@ impl AttackedCluster {
         self.cluster.running().into_iter().filter(|node| !self.attackers.contains(node))
     }
 
-    /// Checks that only attackers are accused, and that every proof verifies with the keys in the
-    /// configuration.
+    /// Checks that only attackers are accused, that correct nodes stayed below `MEMORY_MAX`, that every proof
+    /// verifies with the keys in the configuration, and that the clients' history is linearizable.
     fn end(self) {
         for node in self.correct() {
             let mut accused = proven_faulty(&self.cluster, node);
@@ -141,31 +149,32 @@ impl AttackedCluster {
     }
 }
 
-/// A cluster of `nodes` nodes whose first primary runs an attack.
-fn primary_of(nodes: usize, attack: Attack, seed: u64) -> AttackedCluster {
+/// Starts a cluster of `nodes` nodes, lets its first primary run an attack, and waits until the cluster has
+/// recovered.
+fn attacked_by_primary(nodes: usize, attack: Attack, seed: u64) -> AttackedCluster {
     let cluster = start(attack.name(), nodes, &[1], &[attack], seed);
     let attacked = AttackedCluster::begin(cluster, &[1]);
-    attacked.endure_primary(attack);
+    attacked.run_attack_as_primary(attack);
     attacked
 }
 
 #[test]
 fn full_tier_a_primary_that_says_nothing() {
     for nodes in SIZES {
-        primary_of(nodes, Attack::Silent, 1).end();
+        attacked_by_primary(nodes, Attack::Silent, 1).end();
     }
 }
 
 #[test]
 fn full_tier_a_primary_that_says_nothing_to_some() {
     for nodes in SIZES {
-        primary_of(nodes, Attack::Omitting, 2).end();
+        attacked_by_primary(nodes, Attack::Omitting, 2).end();
     }
 }
 
 #[test]
 fn a_primary_of_four_that_equivocates_is_proven_faulty() {
-    let attacked = primary_of(4, Attack::Equivocating, 1);
+    let attacked = attacked_by_primary(4, Attack::Equivocating, 1);
     attacked.await_proof(1);
     attacked.end();
 }
@@ -174,7 +183,7 @@ fn a_primary_of_four_that_equivocates_is_proven_faulty() {
 fn full_tier_a_primary_that_is_slow() {
     for nodes in SIZES {
         // With this seed the delay is 0.8 of the timeout.
-        primary_of(nodes, Attack::Slow, 3).end();
+        attacked_by_primary(nodes, Attack::Slow, 3).end();
     }
 }
 
@@ -182,31 +191,33 @@ fn full_tier_a_primary_that_is_slow() {
 fn full_tier_a_primary_that_is_unfair() {
     for nodes in SIZES {
         // With this seed the primary always ignores one of the other nodes.
-        primary_of(nodes, Attack::Unfair, 2).end();
+        attacked_by_primary(nodes, Attack::Unfair, 2).end();
     }
 }
 
 #[test]
 fn full_tier_a_primary_that_forges_requests() {
     for nodes in SIZES {
-        primary_of(nodes, Attack::ForgedRequests, 1).end();
+        attacked_by_primary(nodes, Attack::ForgedRequests, 1).end();
     }
 }
 
 #[test]
 fn full_tier_a_primary_whose_messages_are_a_little_wrong() {
     for nodes in SIZES {
-        primary_of(nodes, Attack::Mutating, 1).end();
+        attacked_by_primary(nodes, Attack::Mutating, 1).end();
     }
 }
 
-/// By default a group of four broadcasts its votes, so this test turns on vote collection.
+/// With vote collection, replicas send their votes to one replica, which relays them together. The attack
+/// `Spoiling` sends votes whose MACs are invalid for some receivers. By default a group of four broadcasts
+/// its votes, so this test turns collection on.
 #[test]
 fn a_backup_of_four_that_corrupts_collected_votes() {
     let cluster = Cluster::init_pbft("spoiling", 4, 0);
     cluster.set_all("group", "collect_from", 4);
     let attacked = AttackedCluster::begin(start_all(cluster, &[4], &[Attack::Spoiling], 1), &[4]);
-    attacked.endure(Attack::Spoiling, |_| ());
+    attacked.run_attack(Attack::Spoiling, |_| ());
     attacked.end();
 }
 
@@ -216,16 +227,16 @@ fn a_node_of_four_runs_many_attacks_in_turn() {
     use Attack::{FalseCheckpoints, FalseDecisions, Flooding, Greedy, Replaying, SmallBatches, TwoFaced};
     let attacks = [SmallBatches, TwoFaced, Replaying, Flooding, Greedy, FalseDecisions, FalseCheckpoints];
     let attacked = AttackedCluster::begin(start("in-turn", 4, &[1], &attacks, 1), &[1]);
-    attacked.endure_primary(SmallBatches);
-    attacks[1..6].iter().for_each(|attack| attacked.endure(*attack, |_| ()));
+    attacked.run_attack_as_primary(SmallBatches);
+    attacks[1..6].iter().for_each(|attack| attacked.run_attack(*attack, |_| ()));
     // Checkpoints are rare, so the attack continues until one has been taken.
-    attacked.endure(FalseCheckpoints, |_| attacked.await_proof(1));
+    attacked.run_attack(FalseCheckpoints, |_| attacked.await_proof(1));
     attacked.end();
 }
 
-/// Pauses and resumes each primary in turn until `done`. Each must be resumed, because a group of four with
-/// one paused and one Byzantine node has no quorum.
-fn until_other_views(attacker: usize, done: impl Fn(&Cluster) -> bool) -> impl FnOnce(&Cluster) {
+/// Returns a function that forces view changes until `done` holds, by pausing and resuming each primary in
+/// turn. Each must be resumed, because a group of four with one paused and one Byzantine node has no quorum.
+fn change_views_until(attacker: usize, done: impl Fn(&Cluster) -> bool) -> impl FnOnce(&Cluster) {
     move |cluster| {
         while !done(cluster) {
             let leader = cluster.await_leader();
@@ -247,9 +258,9 @@ fn full_tier_a_new_primary_that_omits_prepared_values_is_proven_faulty() {
         let attacked = AttackedCluster::begin(start("omits", nodes, &[2], &[Attack::OmitsPrepared], 1), &[2]);
         // On a busy machine the others may leave the attacker's view before its NEW-VIEW arrives. It then
         // attacks again in its next view.
-        attacked.endure(
+        attacked.run_attack(
             Attack::OmitsPrepared,
-            until_other_views(2, |cluster| proven_faulty(cluster, 3).contains(&2)),
+            change_views_until(2, |cluster| proven_faulty(cluster, 3).contains(&2)),
         );
         attacked.await_proof(2);
         attacked.end();
@@ -261,8 +272,10 @@ fn full_tier_a_node_that_sends_false_view_changes() {
     for nodes in SIZES {
         let attacked =
             AttackedCluster::begin(start("changes", nodes, &[3], &[Attack::FalseChanges], 1), &[3]);
-        attacked
-            .endure(Attack::FalseChanges, until_other_views(3, |cluster| 0 < cluster.count(3, "lies_total")));
+        attacked.run_attack(
+            Attack::FalseChanges,
+            change_views_until(3, |cluster| 0 < cluster.count(3, "lies_total")),
+        );
         attacked.end();
     }
 }
@@ -270,7 +283,7 @@ fn full_tier_a_node_that_sends_false_view_changes() {
 #[test]
 fn full_tier_a_primary_of_seven_that_equivocates_with_an_accomplice_is_proven_faulty() {
     let attacked = AttackedCluster::begin(start("seven", 7, &[1, 2], &[Attack::Equivocating], 1), &[1, 2]);
-    attacked.endure_primary(Attack::Equivocating);
+    attacked.run_attack_as_primary(Attack::Equivocating);
     attacked.await_proof(1);
     attacked.end();
 }
@@ -288,9 +301,9 @@ fn primary_then_backup(name: &str, nodes: usize) {
         [ForgedRequests, Greedy, FalseCheckpoints, FalseDecisions, Replaying, Flooding, Mutating, Silent];
     let attacked =
         AttackedCluster::begin(start(name, nodes, &[1], &[&leading[..], &votes, &others].concat(), 1), &[1]);
-    leading.iter().for_each(|attack| attacked.endure_primary(*attack));
+    leading.iter().for_each(|attack| attacked.run_attack_as_primary(*attack));
     attacked.await_proof(1);
-    votes.iter().chain(&others).for_each(|attack| attacked.endure(*attack, |_| ()));
+    votes.iter().chain(&others).for_each(|attack| attacked.run_attack(*attack, |_| ()));
     attacked.end();
 }
 
@@ -298,7 +311,7 @@ fn primary_then_backup(name: &str, nodes: usize) {
 fn full_tier_a_primary_of_sixteen_that_floods_is_blocked_and_replaced() {
     // With this seed the flood is very heavy.
     let attacked = AttackedCluster::begin(start("barred", 16, &[1], &[Attack::Flooding], 2), &[1]);
-    attacked.endure(Attack::Flooding, |cluster| {
+    attacked.run_attack(Attack::Flooding, |cluster| {
         let is_blocked = || attacked.correct().any(|node| accuses(cluster, node, 1, "Floods"));
         await_true(is_blocked, || "it is barred".to_string());
         await_some(|| cluster.leader_of(&cluster.others(1)), || "another leads".to_string());
@@ -328,6 +341,8 @@ fn full_tier_a_node_of_seven_or_sixteen_without_its_state_is_not_poisoned() {
     [7, 16].into_iter().for_each(replace_the_last_beside_a_poisoner);
 }
 
+/// Replaces the last node while node 1 sends corrupted snapshots. The new node must detect the corruption and
+/// still catch up.
 fn replace_the_last_beside_a_poisoner(nodes: usize) {
     // With this seed the attacker flips a bit in every chunk.
     let cluster = start("poisoned", nodes, &[1], &[Attack::PoisonedState], 7);
@@ -359,15 +374,15 @@ fn replace_the_last_beside_a_poisoner(nodes: usize) {
 /// replicas have sent.
 #[test]
 fn false_replies_are_never_accepted() {
-    endure_false_replies(&SIZES[..1]);
+    run_false_reply_attacks(&SIZES[..1]);
 }
 
 #[test]
 fn full_tier_false_replies_are_never_accepted_with_seven_or_sixteen_nodes() {
-    endure_false_replies(&SIZES[1..]);
+    run_false_reply_attacks(&SIZES[1..]);
 }
 
-fn endure_false_replies(sizes: &[usize]) {
+fn run_false_reply_attacks(sizes: &[usize]) {
     for &nodes in sizes {
         let cluster = Cluster::init_pbft(&format!("false-replies-{nodes}"), nodes, 1);
         cluster.set_all("group", "verify", true);
@@ -380,7 +395,7 @@ fn endure_false_replies(sizes: &[usize]) {
         let load = Load::at(places);
         load.await_more(ENOUGH);
         let attacked = AttackedCluster { cluster, load, attackers: vec![1] };
-        attacks.iter().for_each(|attack| attacked.endure(*attack, |_| ()));
+        attacks.iter().for_each(|attack| attacked.run_attack(*attack, |_| ()));
         attacked.end();
     }
 }
@@ -400,7 +415,7 @@ fn full_tier_a_primary_of_four_that_leaves_out_a_replica_on_whose_replies_client
     let load = Load::at(places);
     load.await_more(ENOUGH);
     let attacked = AttackedCluster { cluster, load, attackers: vec![1] };
-    attacked.endure_primary(Attack::Omitting);
+    attacked.run_attack_as_primary(Attack::Omitting);
     attacked.end();
 }
 
@@ -419,7 +434,7 @@ fn a_node_refuses_to_start_with_attacks_that_are_not_allowed() {
 #[test]
 fn full_tier_a_bench_reports_the_throughput_under_an_attack() {
     // The bench starts its own nodes. This cluster only reserves their share of the machine.
-    let _turn = Cluster::init("bench-attack", 4);
+    let _reservation = Cluster::init("bench-attack", 4);
     let mut command = quorate();
     command.args(["bench", "-o", "json", "--no-results", "--attack", "equivocating", "--nodes", "4"]);
     // Durability is off, so that a disk that stalls for seconds cannot affect the result.
@@ -434,9 +449,9 @@ fn full_tier_a_bench_reports_the_throughput_under_an_attack() {
 
 #[test]
 fn full_tier_a_bench_of_several_attacks_verifies_what_clients_saw_during_each() {
-    let turn = Cluster::init("bench-attacks", 4);
+    let reservation = Cluster::init("bench-attacks", 4);
     let mut command =
-        quorate_in(&turn.dir, "bench -o json --attack slow,mutating --verify --nodes 4 --keys 1000");
+        quorate_in(&reservation.dir, "bench -o json --attack slow,mutating --verify --nodes 4 --keys 1000");
     command.args(["-c", "4", "-P", "4", "-t", "3s", "--warm-up", "100ms", "--durability", "none"]);
     let report = command.json();
     let endured = report["endured"].as_array().expect("one each");
@@ -452,27 +467,31 @@ fn full_tier_a_bench_of_several_attacks_verifies_what_clients_saw_during_each() 
     }
 }
 
+/// The bench must print the result of the first attack before the second has finished. The test stops it at
+/// that point.
 #[test]
 fn full_tier_a_bench_of_several_attacks_tells_of_each_before_the_next() {
-    let turn = Cluster::init("bench-told", 4);
+    let reservation = Cluster::init("bench-told", 4);
     let mut command = quorate();
     command.args(["bench", "--attack", "slow,mutating", "--nodes", "4", "-c", "4", "-P", "4"]);
     command.args(["-t", "1s", "--warm-up", "100ms", "--durability", "none"]).stdout(Stdio::piped());
-    let mut bench = command.current_dir(&turn.dir).spawn().expect("it runs");
+    let mut bench = command.current_dir(&reservation.dir).spawn().expect("it runs");
     let mut lines = BufReader::new(bench.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
     assert!(lines.by_ref().any(|line| line.starts_with("| slow by 1 |")));
     terminate(bench.id());
     assert_eq!((lines.next(), bench.wait().expect("it ends").code()), (None, Some(1)));
 }
 
-/// The attacker's signed messages then name an epoch that is in no configuration file.
+/// A key rotation starts a new epoch before the attack, so the attacker's signed messages name an epoch that
+/// is in no configuration file. The proof then verifies offline only with the charter, the chain of epoch
+/// certificates.
 #[test]
 fn full_tier_a_proof_from_a_later_epoch_verifies_from_the_initial_members() {
     let cluster = start("equivocating-later", 4, &[1], &[Attack::Equivocating], 41);
     change(&cluster, &["keys", "rotate", "--id", "3"]);
     cluster.await_all();
     let attacked = AttackedCluster::begin(cluster, &[1]);
-    attacked.endure_primary(Attack::Equivocating);
+    attacked.run_attack_as_primary(Attack::Equivocating);
     attacked.await_proof(1);
     let cluster = &attacked.cluster;
     let from = cluster.data_dir(2).join("evidence").display().to_string();

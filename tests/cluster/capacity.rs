@@ -1,4 +1,5 @@
-//! A class that fills up shows in `ctl status`, `ctl top`, the metrics and the audit trail.
+//! Tests that a class which reaches its memory quota is reported in `ctl status`, `ctl top`, the metrics and
+//! the audit trail.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use serde_json::Value;
@@ -13,14 +14,17 @@ fn fill(cluster: &Cluster, prefix: &str) -> u64 {
     count
 }
 
+/// Waits until the usage of the class `name` in `ctl status` satisfies `is_wanted`, and returns it.
 fn await_class(cluster: &Cluster, name: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
     let classes = || cluster.ctl("status").1["usage"]["classes"].as_array().cloned().unwrap_or_default();
     let find = || classes().into_iter().find(|class| class["name"] == name && is_wanted(class));
     await_some(find, || format!("{:?}", classes()))
 }
 
+/// Keys with one hash tag fill one partition. The warnings must name that partition, and the error must name
+/// the remedy, `ctl groups set-quota`. A class that evicts keys causes no warning.
 #[test]
-fn a_full_partition_is_named_with_its_cure_while_a_node_is_down() {
+fn a_full_partition_is_reported_with_its_remedy_while_a_node_is_down() {
     let mut cluster = Cluster::init("capacity", 3).serving();
     cluster
         .ctl_ok("groups create --name chat --protocol raft --prefix chat: --partitions 4 --maxmemory 8MiB");
@@ -59,6 +63,8 @@ fn a_full_partition_is_named_with_its_cure_while_a_node_is_down() {
     assert!(!cluster.ctl_command("status").printed().1.contains("of its quota"));
 }
 
+/// With `--replicas`, each partition lives on a subset of the nodes. Raising the quota must work as the first
+/// change of such a cluster's catalog.
 #[test]
 fn the_first_change_of_a_cluster_with_replica_sets_may_be_its_quota() {
     let flags = ["--replicas", "2", "--partitions", "3", "--maxmemory", "2MiB"];

@@ -1,4 +1,5 @@
-//! Stock clients against leader and follower, RESP2 and RESP3, whatever the group's protocol.
+//! Tests that redis-cli, redis-benchmark and redis-py work against a leader and a follower, with RESP2 and
+//! RESP3, under Raft and PBFT. The tests call `alone()`, which waits until no other test cluster runs.
 
 mod read_modes;
 mod transactions;
@@ -10,6 +11,7 @@ use std::process::Command;
 const GROUPS: [fn(&str) -> Cluster; 2] =
     [|name| Cluster::init(name, 3), |name| Cluster::init_pbft(&format!("{name}-pbft"), 4, 0)];
 
+/// Returns the id, host and client port of the leader and of one follower.
 fn leader_and_follower(cluster: &Cluster) -> [(usize, String, String); 2] {
     let leader = cluster.await_leader();
     let follower = cluster.running().into_iter().find(|n| *n != leader).expect("there are others");

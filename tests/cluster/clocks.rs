@@ -1,5 +1,5 @@
-//! Wrong wall clocks: reads stay correct, all nodes agree on every expiry, and the cluster's time neither
-//! jumps nor stops.
+//! Tests clusters whose wall clocks are wrong (`--clock-skew`): reads stay correct, all nodes agree on every
+//! expiry, and the log's time neither jumps nor stops.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use super::load::Load;
@@ -49,6 +49,8 @@ fn await_warning(cluster: &Cluster, node: usize, text: &str, metric: &str) {
     cluster.await_series(node, metric, |seconds| 80_000.0 < seconds.abs());
 }
 
+/// Checks that a key with a time to live of 300 ms expires, so time has not stopped. Also checks that the key
+/// `long`, which expires after an hour, remains, so time has not jumped.
 fn time_runs_and_does_not_leap(cluster: &Cluster) {
     assert_eq!(ask(cluster, 2, &["SET", "short", "v", "PX", "300"]), Reply::ok());
     await_gone(cluster, "short");
@@ -87,6 +89,8 @@ fn pbft_refuses_the_timestamps_of_a_primary_whose_clock_is_a_day_ahead() {
     await_warning(&cluster, next, "s ahead of the clocks", "clock_skew_seconds");
 }
 
+/// Runs all nodes with clocks that are a day ahead, and restarts them with correct clocks. Keys must still
+/// expire, although the log's time is now in the future.
 fn time_runs_on_after_all_clocks_were_ahead(mut cluster: Cluster) {
     cluster.flags.fill(vec!["--clock-skew=86400s".to_string()]);
     cluster = cluster.serving();

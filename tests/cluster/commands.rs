@@ -1,9 +1,11 @@
-//! Commands whose result depends on how a protocol carries the memory limit, on derived state or on the order of clients.
+//! Tests that three features give the same replies under every protocol: full-text search, the order in which
+//! blocked clients are served, and the memory quota for scripts.
 
 use super::harness::{Cluster, Reply};
 
 const PROTOCOLS: [&str; 5] = ["raft", "multi-paxos", "paxos", "pbft", "honeybadger"];
 
+/// Checks that a search index finds a Greek word.
 fn indexes_any_word(cluster: &Cluster, class: &str) {
     let create = format!("FT.CREATE {class}:i PREFIX 1 {class}:doc LANGUAGE greek SCHEMA t TEXT");
     assert_eq!(cluster.ask(1, &create), Reply::ok());
@@ -12,6 +14,8 @@ fn indexes_any_word(cluster: &Cluster, class: &str) {
     assert_eq!(cluster.ask(3, format!("FT.SEARCH {class}:i ανεύρετε NOCONTENT")), found);
 }
 
+/// Checks that a client that is already blocked in `BLPOP` gets the first element, although the pushing
+/// client pipelines its own `BLPOP`.
 fn serves_the_waiting_client_first(cluster: &Cluster, class: &str) {
     let key = format!("{class}:token");
     for node in [1, 2] {
@@ -19,7 +23,8 @@ fn serves_the_waiting_client_first(cluster: &Cluster, class: &str) {
         waiter.send(&["BLPOP", &key, "0"]).unwrap();
         let is_blocked = |info: &Reply| matches!(info, Reply::Bulk(Some(text)) if String::from_utf8_lossy(text).contains("blocked_clients:1"));
         cluster.ask_until(node, "INFO clients", is_blocked);
-        // After this read, the holder's node has applied the waiter's first try.
+        // After this read, the node of the pushing client (`holder`) has applied the blocked client's first
+        // attempt to pop.
         assert_eq!(holder.call(["LLEN", &key]), Reply::Integer(0));
         holder.raw(format!("RPUSH {key} first second\r\nBLPOP {key} 0\r\n").as_bytes()).unwrap();
         let popped = |element| Reply::Array(vec![Reply::bulk(&key), Reply::bulk(element)]);
@@ -28,6 +33,8 @@ fn serves_the_waiting_client_first(cluster: &Cluster, class: &str) {
     }
 }
 
+/// Checks that a script that exceeds the quota is stopped and undone, and that a script can still delete keys
+/// in a full class.
 fn bounds_a_script_and_lets_one_free_memory(cluster: &Cluster, class: &str) {
     let (key, mut client) = (format!("{class}:list"), cluster.client(2));
     let mut eval = |script| client.call(["EVAL", script, "1", &key]);

@@ -1,16 +1,22 @@
-//! A deliberately faulty command (a canary) crashes every replica at each start, and the operator follows the
-//! runbook to skip it.
+//! Tests the recovery from a log entry that crashes every replica at each start. The operator follows the
+//! runbook: `inspect entry` finds the entry, and `skip-entry` skips it.
+//!
+//! `PERSIST` of a key named `quorate-canary-*` is a deliberately faulty command. It panics, fails an
+//! allocation, overflows the stack or loops for ever.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate};
 use serde_json::Value;
 
+/// Runs `quorate COMMAND DATA_DIR MORE` on a stopped node. Returns its JSON output, or its standard error if
+/// it fails.
 fn operate(cluster: &Cluster, node: usize, command: &[&str], more: &[&str]) -> Result<Value, String> {
     let (code, stdout, stderr) =
         quorate().args(["-o", "json"]).args(command).arg(cluster.data_dir(node)).args(more).run();
     if code == Some(0) { Ok(serde_json::from_str(&stdout).unwrap()) } else { Err(stderr) }
 }
 
-/// Restarts the nodes that end, as a supervisor does, until one reports the loop. Then stops all, and returns that node and its entry.
+/// Restarts the nodes that exit, as a supervisor does, until one reports a crash loop. Then kills all nodes,
+/// and returns that node and the entry that crashed it.
 fn await_crash_loop(cluster: &mut Cluster) -> (usize, Value) {
     let has_reported = |cluster: &Cluster, node| cluster.stderr(node).contains("has ended 2 times");
     let supervise = || {
@@ -34,7 +40,9 @@ fn await_crash_loop(cluster: &mut Cluster) -> (usize, Value) {
     (node, entry)
 }
 
-/// Node 4 is down while the others crash, and gets the entry when it catches up.
+/// Crashes a cluster with one command, skips that command on all nodes, and checks that all other writes
+/// survive. `flags` are for `init`, and `prefix` selects the class. Node 4 is down while the others crash,
+/// and gets the entry when it catches up.
 fn recovers(flags: &str, prefix: &str) {
     let flags: Vec<&str> = flags.split(' ').collect();
     let mut cluster =
@@ -87,6 +95,8 @@ fn full_tier_other_classes_and_shards_skip_one_command_and_keep_all_others() {
     recovers("--regions 4", "global:");
 }
 
+/// The faulty command is wrapped in `ONCE`, which gives it an id. After the entry is skipped, a retry with
+/// that id gets an error.
 #[test]
 fn a_failed_allocation_and_a_stack_overflow_are_found_and_a_named_retry_does_not_crash_again() {
     for (kind, cause) in [("allocation", "memory allocation of"), ("recursion", "overflowed its stack")] {

@@ -10,7 +10,7 @@ use quorate_core::crypto::threshold::Dealing;
 use quorate_runtime::io::scratch::Scratch;
 use serde_json::json;
 
-/// Writes after a change that show that the group goes on.
+/// The number of writes after a change that shows that the group makes progress.
 const ENOUGH: usize = 20;
 
 fn start(name: &str, flags: &[&str]) -> Cluster {
@@ -19,7 +19,7 @@ fn start(name: &str, flags: &[&str]) -> Cluster {
         .serving()
 }
 
-/// The dealing of group 1 after its first change.
+/// Returns the current dealing of group 1. Call it only after a change of members or keys.
 fn dealing(cluster: &Cluster) -> Dealing {
     membership(&cluster.json(1, "/members")).dealing.expect("it has one")
 }
@@ -58,7 +58,8 @@ fn each_key_rotation_deals_anew_and_a_replica_that_missed_two_gets_a_snapshot() 
     assert_ne!(dealing(&cluster).public_keys(), first.public_keys());
     assert_eq!(cluster.ask(2, "SET late 3"), Reply::ok());
 
-    // Node 2 needs its new key to open its shares after the restart, and every quorum needs nodes 2 and 4.
+    // Node 2 needs its new key to decrypt its shares after the restart. With node 3 down, every quorum needs
+    // nodes 2 and 4.
     cluster.kill(3);
     cluster.start_node(4);
     cluster.await_series(4, "snapshots_installed_total", |count| 0.0 < count);
@@ -102,7 +103,9 @@ fn a_class_is_created_at_run_time_and_moves_to_another_node() {
 #[test]
 fn a_restored_or_forced_cluster_gets_new_threshold_keys() {
     let (scratch, mut cluster) = (Scratch::new("dealing-restore"), start("dealing-restore", &[]));
-    // The log that is forced later begins at a change of members.
+    // `cluster.retire` kills the nodes and moves their files away, and the command builds a new cluster in
+    // their place. The key rotation makes the log that `force-new-cluster` reads begin at a change of
+    // members.
     for (round, command) in
         [("a", "restore --from backup"), ("b", "force-new-cluster --config old-b/node-1.toml --yes")]
     {
@@ -120,6 +123,7 @@ fn a_restored_or_forced_cluster_gets_new_threshold_keys() {
     assert_eq!(cluster.ask(2, "GET a"), Reply::bulk("v"));
 }
 
+/// Each case is a setting that makes the dealing unusable, and the error that `quorate start` must print.
 #[test]
 fn a_node_does_not_start_without_the_dealing_of_its_members() {
     let cluster = Cluster::init_flags("dealing-refused", 4, &["--protocol", "honeybadger"]);

@@ -1,14 +1,25 @@
-//! What a node offers during a network split: its view of the sides, degraded reads and queued writes.
+//! Tests what a node offers during a network split.
+//!
+//! - Its *view* (`/partition`) lists the sides of the split and the broken links. It is unrelated to PBFT's
+//!   views.
+//! - With `READMODE DEGRADE ms`, a node without a quorum answers reads from its own state, if that is at most
+//!   `ms` milliseconds old.
+//! - With `WRITEMODE DEFERRED`, such a node queues writes, and returns a *receipt* for each.
+//!
+//! `start_apart` runs each node in its own network namespace. `network.part` drops all packets between two
+//! sets of nodes, and `network.mend` restores all links.
 
 use super::harness::{Client, Cluster, Reply, Run, await_some, await_true};
 use super::root::Network;
 use serde_json::{Value, json};
 
-/// Repeats a command that may run twice until it has a result.
-fn insist(client: &mut Client, line: &str) -> Reply {
+/// Repeats a command until its reply is neither a temporary error nor `STALE`. The command must be safe to
+/// run twice.
+fn ask_until_served(client: &mut Client, line: &str) -> Reply {
     client.ask_until(line, |reply| reply.is_served() && !reply.is_error("STALE"))
 }
 
+/// Connects a client whose writes are queued while its node has no quorum.
 fn deferring(cluster: &Cluster, node: usize) -> Client {
     let mut client = cluster.client(node);
     assert_eq!(client.call("CLIENT WRITEMODE DEFERRED"), Reply::ok());
@@ -24,6 +35,7 @@ fn defer(client: &mut Client, line: &str) -> String {
     }
 }
 
+/// The reply of `RECEIPT` for a write that is still queued.
 fn pending() -> Reply {
     Reply::Array(vec![Reply::bulk("pending"), Reply::Bulk(None)])
 }
@@ -49,7 +61,8 @@ fn await_view(cluster: &Cluster, node: usize, wanted: &Value) {
     );
 }
 
-fn await_whole(cluster: &Cluster) {
+/// Waits until every running node reports that all of them are connected.
+fn await_all_connected(cluster: &Cluster) {
     let whole = json!({"sides": [{"nodes": cluster.running(), "has_quorum": true}], "cut_links": []});
     cluster.running().into_iter().for_each(|node| await_view(cluster, node, &whole));
 }
@@ -58,6 +71,7 @@ fn ctl(cluster: &Cluster, args: &[&str]) -> String {
     cluster.configured(1, "ctl").args(args).printed().1
 }
 
+/// Waits until the output of `ctl status` contains `lines`.
 fn await_status(cluster: &Cluster, lines: &str) {
     let status = || ctl(cluster, &["status"]);
     await_true(|| status().contains(lines), || format!("{lines} in {}", status()));
@@ -67,7 +81,7 @@ fn await_status(cluster: &Cluster, lines: &str) {
 fn cut_links_sides_and_dead_nodes_are_told_apart() {
     let Some(network) = Network::make(3) else { return };
     let mut cluster = Cluster::start_apart("sides", 3, &network, &[]);
-    await_whole(&cluster);
+    await_all_connected(&cluster);
     network.drop_packets(1, 2);
     let one_way = json!({"cut_links": [{"from": 1, "to": 2, "is_one_way": true}], "unreachable": [], "has_quorum": true});
     (1..=3).for_each(|node| await_view(&cluster, node, &one_way));
@@ -89,7 +103,7 @@ fn cut_links_sides_and_dead_nodes_are_told_apart() {
     assert!(overview.contains(r#""monitors":["outside"]"#), "{overview}");
 
     network.mend();
-    await_whole(&cluster);
+    await_all_connected(&cluster);
     cluster.kill(3);
     await_status(&cluster, "side 1: nodes 1, 2 (quorum)\nnobody reaches node 3\n");
 }
@@ -109,12 +123,15 @@ fn a_minority_degrades_reads_and_queues_writes_in_every_consensus_class() {
         &classes.iter().map(String::as_str).collect::<Vec<_>>(),
     );
     let (mut majority, mut minority) = (cluster.client(1), deferring(&cluster, 4));
-    await_whole(&cluster);
+    await_all_connected(&cluster);
     assert_eq!(minority.call("CLIENT READMODE DEGRADE 3600000"), Reply::ok());
     let versions = PREFIXES.map(|prefix| {
-        assert_eq!(insist(&mut majority, &format!("MSET {prefix}a old {prefix}b old")), Reply::ok());
+        assert_eq!(
+            ask_until_served(&mut majority, &format!("MSET {prefix}a old {prefix}b old")),
+            Reply::ok()
+        );
         let is_fresh = || {
-            let value = insist(&mut minority, &format!("GET {prefix}a"));
+            let value = ask_until_served(&mut minority, &format!("GET {prefix}a"));
             (minority.call("CLIENT STALENESS") == Reply::Integer(0)).then_some(value)
         };
         assert_eq!(await_some(is_fresh, || format!("a linearizable read of {prefix}")), Reply::bulk("old"));
@@ -132,7 +149,7 @@ fn a_minority_degrades_reads_and_queues_writes_in_every_consensus_class() {
     });
     let mut receipts = Vec::new();
     for (prefix, [a, b]) in PREFIXES.into_iter().zip(versions) {
-        assert_eq!(insist(&mut majority, &format!("SET {prefix}a new")), Reply::ok());
+        assert_eq!(ask_until_served(&mut majority, &format!("SET {prefix}a new")), Reply::ok());
         let writes = [
             format!("RPUSH {prefix}list 1"),
             format!("IFVERSION {a} SET {prefix}a mine"),
@@ -167,11 +184,11 @@ fn a_minority_degrades_reads_and_queues_writes_in_every_consensus_class() {
         );
         assert_eq!(outcome(&mut minority, &last), applied(Reply::Integer(3)));
         assert_eq!(
-            insist(&mut majority, &format!("LRANGE {prefix}list 0 -1")),
+            ask_until_served(&mut majority, &format!("LRANGE {prefix}list 0 -1")),
             Reply::bulks(&["1", "2", "3"])
         );
         assert_eq!(
-            insist(&mut majority, &format!("MGET {prefix}a {prefix}b")),
+            ask_until_served(&mut majority, &format!("MGET {prefix}a {prefix}b")),
             Reply::bulks(&["new", "mine"])
         );
     }
@@ -179,7 +196,7 @@ fn a_minority_degrades_reads_and_queues_writes_in_every_consensus_class() {
 
 /// Kills nodes 2 and 3, and waits until node 1 knows.
 fn lose_quorum(cluster: &mut Cluster) {
-    await_whole(cluster);
+    await_all_connected(cluster);
     [2, 3].into_iter().for_each(|node| cluster.kill(node));
     await_view(cluster, 1, &json!({"has_quorum": false}));
 }
@@ -206,7 +223,8 @@ fn a_full_queue_refuses_and_writes_run_once_although_their_results_were_lost() {
     let without_results = std::fs::read(&path).expect("the queue");
     [2, 3].into_iter().for_each(|node| cluster.start_node(node));
     assert_eq!(outcome(&mut client, &receipts[49]).1, Reply::Integer(50));
-    // As if it had crashed between the commit and storing the results.
+    // Restores the old queue file, as if node 1 had crashed after the writes were committed and before it
+    // stored their results.
     cluster.kill(1);
     std::fs::write(&path, without_results).expect("the file is ours");
     cluster.start_node(1);
@@ -215,17 +233,22 @@ fn a_full_queue_refuses_and_writes_run_once_although_their_results_were_lost() {
         assert_eq!(outcome(&mut client, receipt).1, Reply::Integer(count));
     }
     let mut other = cluster.client(2);
-    assert_eq!(insist(&mut other, "MGET n big"), Reply::Array(vec![Reply::bulk("50"), Reply::Bulk(None)]));
+    assert_eq!(
+        ask_until_served(&mut other, "MGET n big"),
+        Reply::Array(vec![Reply::bulk("50"), Reply::Bulk(None)])
+    );
     assert!(other.call(format!("RECEIPT {}", receipts[0])).is_error("ERR receipt"));
 }
 
+/// A user's access rules are checked twice: when a write is queued, and when it is submitted after the quorum
+/// has returned.
 #[test]
 fn queued_writes_obey_the_rules_at_queueing_and_at_submission() {
     let mut cluster = Cluster::start("queue-users", 3);
     let mut admin = cluster.client(2);
-    assert_eq!(insist(&mut admin, "ACL SETUSER ann on >secret ~a:* ~b:* +@all"), Reply::ok());
+    assert_eq!(ask_until_served(&mut admin, "ACL SETUSER ann on >secret ~a:* ~b:* +@all"), Reply::ok());
     let mut ann = deferring(&cluster, 1);
-    assert_eq!(insist(&mut ann, "AUTH ann secret"), Reply::ok());
+    assert_eq!(ask_until_served(&mut ann, "AUTH ann secret"), Reply::ok());
     lose_quorum(&mut cluster);
     for line in ["SET c:1 v", "IFVERSION 0 SET c:1 v"] {
         assert!(ann.call(line).is_error("NOPERM"), "{line}");
@@ -235,12 +258,13 @@ fn queued_writes_obey_the_rules_at_queueing_and_at_submission() {
         cluster.client(1).call(format!("RECEIPT {}", receipts[0])).is_error("ERR this node has not given")
     );
 
-    // Node 1 queues a write for the open user `default`, which has meanwhile got a password.
+    // The user `default` gets a password while node 1 is down. Node 1 does not know that, and queues a write
+    // from a client that has not logged in.
     cluster.kill(1);
     [2, 3].into_iter().for_each(|node| cluster.start_node(node));
     let mut admin = cluster.client(2);
-    assert_eq!(insist(&mut admin, "ACL SETUSER ann resetkeys ~a:*"), Reply::ok());
-    assert_eq!(insist(&mut admin, "ACL SETUSER default >hidden"), Reply::ok());
+    assert_eq!(ask_until_served(&mut admin, "ACL SETUSER ann resetkeys ~a:*"), Reply::ok());
+    assert_eq!(ask_until_served(&mut admin, "ACL SETUSER default >hidden"), Reply::ok());
     [2, 3].into_iter().for_each(|node| cluster.kill(node));
     cluster.start_node(1);
     let foreign_receipt = defer(&mut deferring(&cluster, 1), "SET c:1 v");
@@ -255,15 +279,18 @@ fn queued_writes_obey_the_rules_at_queueing_and_at_submission() {
     for (status, reply) in [outcome(&mut ann, &receipts[1]), outcome(&mut admin, &foreign_receipt)] {
         assert!(status == "failed" && reply.is_error("NOPERM"), "{reply:?}");
     }
-    assert_eq!(insist(&mut admin, "EXISTS a:1 b:1 c:1"), Reply::Integer(1));
+    assert_eq!(ask_until_served(&mut admin, "EXISTS a:1 b:1 c:1"), Reply::Integer(1));
 }
 
+/// Healing replaces failed nodes by spares. It must not replace a node that is only cut off and may hold the
+/// only copy of queued writes.
 #[test]
 fn healing_keeps_a_node_that_may_have_queued_writes_behind_a_split() {
     let Some(network) = Network::make(4) else { return };
     let mut cluster = Cluster::start_apart("queued-healing", 3, &network, &[]);
     let mut client = deferring(&cluster, 3);
-    // A node that stays reachable reports the mode, however early the split comes.
+    // This tells node 1 too that clients use deferred writes. The majority then knows it, however early node
+    // 3 is cut off.
     deferring(&cluster, 1);
     cluster.join_with(4, &["--hosts", &network.host(4)]);
     cluster.place(4, &network);
@@ -275,7 +302,7 @@ fn healing_keeps_a_node_that_may_have_queued_writes_behind_a_split() {
     await_true(|| healing().contains("the only copy of queued"), healing);
     network.mend();
     assert_eq!(outcome(&mut client, &receipt).0, "applied");
-    assert_eq!(insist(&mut cluster.client(1), "GET visits"), Reply::bulk("1"));
+    assert_eq!(ask_until_served(&mut cluster.client(1), "GET visits"), Reply::bulk("1"));
 }
 
 #[test]
@@ -283,8 +310,11 @@ fn a_node_that_was_removed_during_a_split_hands_over_its_queued_writes() {
     let Some(network) = Network::make(5) else { return };
     let flags = ["--partitions", "2", "--group", "rules:pbft:rules:"];
     let mut cluster = Cluster::start_apart("handover", 5, &network, &flags);
-    await_whole(&cluster);
-    assert_eq!(insist(&mut cluster.client(5), "ACL SETUSER app on >password ~* +@all"), Reply::ok());
+    await_all_connected(&cluster);
+    assert_eq!(
+        ask_until_served(&mut cluster.client(5), "ACL SETUSER app on >password ~* +@all"),
+        Reply::ok()
+    );
     let (mut minority, mut dismissed) = (deferring(&cluster, 5), deferring(&cluster, 5));
     assert_eq!(dismissed.call("AUTH app password"), Reply::ok());
     network.part(&[5], &[1, 2, 3, 4]);
@@ -293,12 +323,12 @@ fn a_node_that_was_removed_during_a_split_hands_over_its_queued_writes() {
     (0..400).for_each(|index| drop(defer(&mut minority, &format!("INCR {}", keys[index % 4]))));
     (0..3).for_each(|_| drop(defer(&mut minority, &format!("APPEND large {}", "x".repeat(260_000)))));
     defer(&mut dismissed, "SET forbidden 1");
-    assert_eq!(insist(&mut cluster.client(1), "ACL SETUSER app off"), Reply::ok());
+    assert_eq!(ask_until_served(&mut cluster.client(1), "ACL SETUSER app off"), Reply::ok());
     cluster.await_ctl("members remove --id 5 --accept-data-loss");
     network.mend();
     cluster.await_exit(5);
     let mut client = cluster.client(1);
-    assert_eq!(keys.map(|key| insist(&mut client, &format!("GET {key}")).text()), ["100"; 4]);
-    assert_eq!(insist(&mut client, "STRLEN large"), Reply::Integer(780_000));
-    assert_eq!(insist(&mut client, "EXISTS forbidden"), Reply::Integer(0));
+    assert_eq!(keys.map(|key| ask_until_served(&mut client, &format!("GET {key}")).text()), ["100"; 4]);
+    assert_eq!(ask_until_served(&mut client, "STRLEN large"), Reply::Integer(780_000));
+    assert_eq!(ask_until_served(&mut client, "EXISTS forbidden"), Reply::Integer(0));
 }

@@ -29,7 +29,7 @@ fn type_in(line: &str) -> Reply {
 fn a_pbft_demo_does_what_it_says_and_cleans_up() {
     // This cluster is never started. It reserves a share of the machine, so that few other nodes run
     // meanwhile.
-    let _turn = Cluster::init("demo", 1);
+    let _reservation = Cluster::init("demo", 1);
     let port = free_base(4);
     let mut demo =
         spawn(&format!("demo --protocol pbft --nodes 4 --base-port {port} --group chat:raft:chat:"));
@@ -65,9 +65,11 @@ fn a_pbft_demo_does_what_it_says_and_cleans_up() {
     assert!(!files.exists(), "what lay in {files:?} is thrown away");
 }
 
+/// `demo --chaos` injects one fault after another. After Ctrl-C it must exit cleanly, even while a node is
+/// paused.
 #[test]
 fn chaos_injects_each_fault_under_load_and_stops_in_order_while_a_node_is_paused() {
-    let _turn = Cluster::init("demo-chaos", 3);
+    let _reservation = Cluster::init("demo-chaos", 3);
     let base = free_base(3);
     let run = |nodes: &str| spawn(&format!("-o json demo --chaos=1s --nodes {nodes} --base-port {base}"));
     assert_eq!(run("2").wait().expect("it ends").code(), Some(2), "two nodes tolerate no fault");

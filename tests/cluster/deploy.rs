@@ -1,4 +1,5 @@
-//! Bundles, containers, reloads and profiles: docs/operating/deploy.md.
+//! Tests the procedures of docs/operating/deploy.md: installing bundles (archives with one node's files),
+//! running in containers, reloading settings, and CPU profiling.
 
 use super::harness::{Client, Cluster, Reply, Run, await_true, has, http_exchange, quorate, quorate_in};
 use super::limits::without_io_uring;
@@ -6,13 +7,15 @@ use super::load::Load;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+/// Runs one part of `deploy.py` (`manual`, `compose` or `kubernetes`), which follows the deployment guide in
+/// new network and process namespaces. The container parts run with io_uring disabled.
 fn follow(part: &str) {
     let has_tools = ["python3", "ip", "redis-cli", "openssl", "curl"].into_iter().all(has)
         && Command::new("python3").args(["-c", "import yaml"]).run().0 == Some(0);
     if !super::root::is_root() || !has_tools {
         return crate::skip("hosts in namespaces need root, PyYAML, ip, redis-cli, openssl and curl");
     }
-    let (turn, mut command) = (Cluster::init(&format!("deploy-{part}"), 3), Command::new("unshare"));
+    let (reservation, mut command) = (Cluster::init(&format!("deploy-{part}"), 3), Command::new("unshare"));
     command.args([
         "--net",
         "--pid",
@@ -26,9 +29,11 @@ fn follow(part: &str) {
         // SAFETY: the closure makes two system calls and allocates nothing.
         unsafe { command.pre_exec(without_io_uring) };
     }
-    command.arg(quorate().get_program()).arg(turn.dir.join("hosts")).succeed();
+    command.arg(quorate().get_program()).arg(reservation.dir.join("hosts")).succeed();
 }
 
+/// Follows the guide's manual installation on several hosts, up to a bench report from two load-generating
+/// agents.
 #[test]
 fn the_manual_leads_to_a_report_from_two_agents() {
     follow("manual");
@@ -39,29 +44,33 @@ fn the_containers_keep_their_data_without_io_uring_and_without_root() {
     ["compose", "kubernetes"].into_iter().for_each(follow);
 }
 
+/// `install` refuses a truncated bundle and a bundle of another cluster, and never overwrites an installed
+/// file.
 #[test]
 fn install_refuses_a_cut_bundle_and_another_cluster_and_keeps_what_is_there() {
-    let turn = Cluster::init("install", 1);
-    let run = |args: &str| quorate_in(&turn.dir, args).printed();
+    let reservation = Cluster::init("install", 1);
+    let run = |args: &str| quorate_in(&reservation.dir, args).printed();
     for name in ["one", "two"] {
         assert!(run(&format!("init --dir {name} --hosts 127.0.0.1")).1.contains("client.password"));
     }
-    let whole = std::fs::read(turn.dir.join("one/bundles/node-1.tar")).unwrap();
+    let whole = std::fs::read(reservation.dir.join("one/bundles/node-1.tar")).unwrap();
     for len in [0, 700, 10_240, whole.len() - 1600] {
-        std::fs::write(turn.dir.join("cut.tar"), &whole[..len]).unwrap();
+        std::fs::write(reservation.dir.join("cut.tar"), &whole[..len]).unwrap();
         assert!(
             run("install cut.tar --dir host").1.contains("not a whole bundle")
-                && !turn.dir.join("host").exists(),
+                && !reservation.dir.join("host").exists(),
             "{len}"
         );
     }
     assert_eq!(run("install one/bundles/node-1.tar --dir host").0, Some(0));
-    std::fs::write(turn.dir.join("host/node-1.key"), "rotated").unwrap();
+    std::fs::write(reservation.dir.join("host/node-1.key"), "rotated").unwrap();
     assert!(run("install one/bundles/node-1.tar --dir host").1.starts_with("Kept"));
     assert!(run("install two/bundles/node-1.tar --dir host").1.contains("never overwrites"));
-    assert_eq!(std::fs::read(turn.dir.join("host/node-1.key")).unwrap(), b"rotated");
+    assert_eq!(std::fs::read(reservation.dir.join("host/node-1.key")).unwrap(), b"rotated");
 }
 
+/// `SIGHUP` reloads the log level, the admin token, the password and the connection limit. A later reload of
+/// an invalid file leaves them in force.
 #[test]
 fn sighup_reloads_the_level_the_token_the_password_and_limits_and_keeps_them_after_an_error() {
     let mut cluster = Cluster::init_flags("reload", 1, &["--shards", "2"]).serving();

@@ -1,4 +1,7 @@
-//! Fault detection on real processes: four kinds of fault, the export of features, and users' scores.
+//! Tests fault detection on real processes. Each node *observes* its peers, and exports its measurements as
+//! *features*. `/suspects` lists the nodes, links, clients and model workers that look faulty, each with a
+//! cause. The tests inject faults and wait for the right entry. They also cover the export of features, and
+//! scores that users post from their own detectors.
 //!
 //! A busy machine can make any node slow, so these tests wait for the right suspicion and tolerate others.
 
@@ -7,17 +10,19 @@ use super::load::Load;
 use quorate_bench::proxy::{Shape, control};
 use serde_json::{Value, json};
 
+/// Returns the node's `/suspects` report.
 fn view(cluster: &Cluster, node: usize) -> Value {
     cluster.poll(node, "/suspects")
 }
 
-/// Waits until a node lists an entry with these fields, and returns it.
+/// Waits until `list` in a node's `/suspects` report has an entry with these fields, and returns that entry.
 fn await_listed(cluster: &Cluster, node: usize, list: &str, fields: &Value) -> Value {
     let fits = |one: &&Value| fields.as_object().unwrap().iter().all(|(name, value)| one[name] == *value);
     let find = || view(cluster, node)[list].as_array()?.iter().find(fits).cloned();
     await_some(find, || format!("{fields} in {list} of {}", view(cluster, node)))
 }
 
+/// Waits until detection is active and no longer reports `cause`.
 fn await_cleared(cluster: &Cluster, node: usize, cause: &str) {
     let is_clear = |view: Value| view["active"] == true && !view.to_string().contains(cause);
     await_true(|| is_clear(view(cluster, node)), || format!("no {cause} in {}", view(cluster, node)));
@@ -90,6 +95,8 @@ fn a_slow_disk_is_named_and_then_cleared() {
     load.finish(&cluster);
 }
 
+/// One slow link is reported as a link. Once node 2's links to both peers are slow, node 2 itself is the
+/// suspect. `2>3` is the proxy's name for the link from node 2 to node 3.
 #[test]
 fn a_slow_link_is_told_from_a_slow_node() {
     let cluster = observing(Cluster::init("detect-link", 3));
@@ -105,6 +112,7 @@ fn a_slow_link_is_told_from_a_slow_node() {
     await_listed(&cluster, 1, "suspects", &json!({"node": 2, "cause": "slow-response", "observers": [1, 3]}));
 }
 
+/// Worker 2 pushes outliers to a model, and a client tries wrong passwords. Both must be reported.
 #[test]
 fn a_poisoning_worker_and_a_password_guesser_are_named() {
     let cluster = Cluster::init("detect-worker", 1);
@@ -116,7 +124,8 @@ fn a_poisoning_worker_and_a_password_guesser_are_named() {
     let mut call = |line: &str| assert_eq!(client.call(line), Reply::ok(), "{line}");
     call("AUTH secret");
     call("MODEL.CREATE m DIM 1 WORKERS 5 FAULTY 1 RULE median");
-    // Each is the four bytes of one float. The last byte has the exponent.
+    // Each string is the four bytes of one float, and its last byte has the exponent. So `zzzz` is far larger
+    // than the others.
     let vectors = ["aaaa", "aaba", "zzzz", "aaca", "aada"];
     for round in 0..8 {
         (0..)

@@ -1,5 +1,12 @@
-//! Nodes whose files are damaged or lost get them back from their peers. The *mirror* is a second copy of a
-//! node's log without the long bodies, which tells what a damaged range held.
+//! Tests that nodes whose files are damaged or lost get them back from their peers.
+//!
+//! - The *mirror* (the directory `headers`) is a second copy of a node's log without the long bodies. It
+//!   tells what a damaged range held.
+//! - The *scrubber* reads a running node's files in the background to find damage.
+//! - Long values are stored in `values`, in files called segments, like those of the log. `storage::fill`
+//!   writes more such data than the cache holds, and `storage::check` reads it back.
+//! - To *force* a cluster is to build a new one from the files of surviving nodes. `cluster.retire` first
+//!   kills all nodes and moves their files away.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate_in};
 use super::snapshots::take_snapshots;
@@ -23,7 +30,8 @@ fn write_keys(cluster: &Cluster, prefixes: &[&str]) {
     }
 }
 
-/// A node that has repaired its files starts again, which ends its connections.
+/// Waits until a node has repaired its files and is ready, and then checks the keys of `write_keys`. The wait
+/// is needed because the node restarts after a repair, which ends its connections.
 fn await_keys(cluster: &Cluster, node: usize, prefixes: &[&str]) {
     let is_repaired = || cluster.series(node, "replicas_suspended", "").is_some_and(|it| it == [0.0]);
     await_true(is_repaired, || format!("node {node} is repaired: {}", cluster.stderr(node)));
@@ -72,6 +80,7 @@ fn damage(path: &Path, change: impl FnOnce(&mut Vec<u8>, usize)) {
     file.set_len(bytes.len() as u64).and_then(|()| file.sync_all()).expect("it is ours");
 }
 
+/// Flips one bit of this key's value in a file.
 fn flip_key(path: &Path, key: usize) {
     let text = &value(key).into_bytes()[..100];
     damage(path, |bytes, _| {
@@ -99,6 +108,8 @@ fn kill_when_mirrored(cluster: &mut Cluster) {
     cluster.kill_all();
 }
 
+/// Damages each node's log in a different way (flipped bits, zeroed blocks, a deleted segment, a truncated
+/// segment), and checks that all nodes recover all keys.
 fn every_log_is_damaged(protocol: &str, count: usize) {
     let flags = ["--protocol", protocol];
     let mut cluster = Cluster::init_flags(&format!("disks-{protocol}"), count, &flags).serving();
@@ -243,7 +254,8 @@ fn the_only_node_of_a_region_repairs_its_log_and_snapshots_from_other_regions() 
     await_keys(&cluster, 3, &["global:"]);
 }
 
-/// The node's mirror cannot show whether the log had further batches.
+/// The log is deleted and the mirror loses its last header, so the node cannot tell whether the log had
+/// further batches. It must exit and advise `--rejoin`.
 #[test]
 fn a_node_whose_log_has_lost_an_unknown_end_does_not_start() {
     let mut cluster = Cluster::init("disks-end", 3).serving();
@@ -319,7 +331,7 @@ fn the_scrubber_repairs_what_nobody_has_read() {
 
 #[test]
 fn lost_segments_are_fetched_again_and_do_not_block_a_compaction() {
-    let cluster = storage::start(Cluster::init("disks-lost", 3));
+    let cluster = storage::start(Cluster::init("disks-lost-2", 3));
     storage::fill(&cluster, 1, "", 0);
     assert_eq!(cluster.served(1, format!("SET dead {}", value(0))), Reply::ok());
     cluster.ctl_ok("compact");
@@ -359,6 +371,8 @@ fn a_running_eventual_replica_keeps_the_writes_that_only_its_damaged_log_has() {
     check_keys(&cluster, 2, &["notes:"]);
 }
 
+/// With `node.rejoin`, a node that has lost its data directory replaces its former self under a new id. Each
+/// round gives that id, and whether the directory is reset to its freshly installed state or is missing.
 #[test]
 fn a_node_without_its_disk_returns_at_its_address_and_again_with_a_new_volume() {
     let flags = ["--tls", "--partitions", "2", "--group", "notes:eventual:notes:"];
@@ -382,6 +396,8 @@ fn a_node_without_its_disk_returns_at_its_address_and_again_with_a_new_volume() 
     assert_eq!(cluster.served(3, "SET after 1"), Reply::ok());
 }
 
+/// Deletes node 2's data and starts it with `--rejoin` but without the operator key. The node logs a `ctl`
+/// command, and rejoins as node 5 once the test has run that command.
 fn rejoin_with_the_operator(name: &str, flags: &[&str]) {
     let mut cluster = Cluster::init_flags(name, 4, flags).serving();
     write_keys(&cluster, &["", "rules:"]);
@@ -470,6 +486,8 @@ fn a_resize_that_would_overfill_a_partition_is_refused() {
     assert_eq!(cluster.served(2, "SET {tag}more 1"), Reply::ok());
 }
 
+/// Reads a stored mirror file without its log. The record with a short body must be restored, and the long
+/// body reported as lost.
 #[test]
 fn the_fixture_of_the_mirror_restores_all_but_the_long_bodies() {
     use quorate_runtime::log::{Identity, offline};
@@ -487,6 +505,7 @@ fn the_fixture_of_the_mirror_restores_all_but_the_long_bodies() {
     assert_eq!(found, ["short", "long"]);
 }
 
+/// A stored `member.toml` in the data directory gives node 3 the id 4, whatever its configuration file says.
 #[test]
 fn the_fixture_of_a_member_file_overrides_the_configuration() {
     let cluster = Cluster::init("disks-member", 3);

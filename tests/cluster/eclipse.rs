@@ -1,4 +1,6 @@
-//! Unauthenticated connections that occupy the peer port, idle or with handshakes that never finish.
+//! Tests that unauthenticated connections cannot keep members away from a node's peer port (an eclipse
+//! attack). They stay idle or never finish their handshakes. The node keeps a limited number of them and
+//! evicts the rest. The metrics and messages call them *strangers*.
 
 use super::harness::{Cluster, Reply, await_true};
 use quorate_core::base::NodeId;
@@ -15,7 +17,7 @@ use std::time::Duration;
 /// More connections than a node keeps open before authentication.
 const FLOOD: usize = 150;
 
-/// The last byte of the source address of each connection.
+/// Maps a connection's number to the last byte of its source address.
 type HostOf = fn(usize) -> u8;
 
 fn peer_port(cluster: &Cluster) -> SocketAddrV4 {
@@ -114,7 +116,8 @@ fn an_unauthenticated_flood_does_not_displace_a_members_slow_handshake() {
     cluster.start_node(1);
     let (member, non_member) = (identity(&cluster, true), identity(&cluster, false));
     let target = peer_port(&cluster);
-    // The member is at 127.0.0.1, and stalls after one round trip.
+    // The member is at 127.0.0.1, and pauses after one round trip. Each flood has a description, its source
+    // addresses, and the number of round trips after which its connections stall.
     let floods: [(&str, HostOf, usize); 3] = [
         ("from one other address, as far as the member", |_| 2, 1),
         ("from many addresses, further than the member", |number| 2 + number as u8, 2),

@@ -1,6 +1,8 @@
-//! `ctl compact` leaves deleted data in no file, or fails and names the files.
+//! Tests that `ctl compact` leaves deleted data in no file, or fails and names the files that may still hold
+//! it.
 //!
-//! Data that will be deleted contains a *mark*: `5ecre7.` and a label that tells where it was stored.
+//! Data that will be deleted contains a *mark*: `5ecre7.` and a label that tells where it was stored. The
+//! tests then search the nodes' data directories for marks.
 
 use super::harness::{Cluster, Reply, await_true};
 use super::storage::{pipeline, with_classes};
@@ -11,7 +13,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 const MARK: &str = "5ecre7.";
-/// The value of a counter.
+/// A distinctive counter value. It serves as the mark of data that must be a number.
 const NUMBER: &str = "7361840529173";
 
 /// Commands that store marks, and commands that remove them. `@` stands for the class's prefix, and `#` for the mark.
@@ -22,12 +24,13 @@ struct Script {
 }
 
 impl Script {
+    /// Adds commands that store marks, and commands that remove them again. Both lists are separated by `; `.
     fn add(&mut self, writes: &str, removals: &str) {
         self.writes.extend(writes.split_terminator("; ").map(String::from));
         self.removals.extend(removals.split_terminator("; ").map(String::from));
     }
 
-    /// What an eventual class supports too.
+    /// Returns the commands that every class supports, including an eventual one.
     fn basic() -> Script {
         let (mut script, long) = (Script::default(), |label: &str| format!("#{label},").repeat(40));
         script.add("SET @#name 1; SET @#unlinked 1", "DEL @#name; UNLINK @#unlinked");
@@ -43,6 +46,7 @@ impl Script {
         script
     }
 
+    /// Returns the commands for all data types.
     fn full() -> Script {
         let mut script = Script::basic();
         let (members, fields) = (runs("zsetpage", 4), runs("deadlinepage", 2));
@@ -122,6 +126,7 @@ fn runs(label: &str, hundreds: usize) -> (Vec<String>, String) {
     (all, marked)
 }
 
+/// Sends script commands through node 1, with `@` and `#` replaced. None may fail.
 fn run(cluster: &Cluster, prefix: &str, commands: &[String]) {
     let lines = commands.iter().map(|line| line.replace('@', prefix).replace('#', MARK));
     for (reply, command) in pipeline(&mut cluster.client(1), lines).iter().zip(commands) {
@@ -129,6 +134,7 @@ fn run(cluster: &Cluster, prefix: &str, commands: &[String]) {
     }
 }
 
+/// Returns the label after each `mark` in `text`, and `NUMBER` if it occurs.
 fn labels<'a>(text: &'a str, mark: &str) -> BTreeSet<String> {
     let label = |rest: &'a str| String::from_iter(rest.chars().take_while(char::is_ascii_lowercase).take(12));
     text.split(mark).skip(1).map(label).chain(text.contains(NUMBER).then(|| NUMBER.into())).collect()
@@ -149,6 +155,7 @@ fn marks(path: &Path) -> Vec<(PathBuf, BTreeSet<String>)> {
     Vec::from_iter((!found.is_empty()).then(|| (path.into(), found)))
 }
 
+/// Runs `ctl compact`, and asserts that no running node's files contain a mark afterwards.
 #[track_caller]
 fn assert_erased(cluster: &Cluster) {
     assert_eq!(
@@ -161,6 +168,8 @@ fn assert_erased(cluster: &Cluster) {
     );
 }
 
+/// Stores and deletes marked data in each class. Checks that compaction erases it, and that the unmarked data
+/// survives a restart.
 fn erase_everything(mut cluster: Cluster, prefixes: &[&str]) {
     let scripts = Vec::from_iter(prefixes.iter().map(|prefix| (*prefix, Script::of(prefix))));
     scripts.iter().for_each(|(prefix, script)| run(&cluster, prefix, &script.writes));
@@ -214,6 +223,8 @@ fn nothing_stays_of_groups_that_were_dropped_resized_or_switched() {
     assert_erased(&cluster);
 }
 
+/// While the second data node is down, the witness has to store whole entries. Compaction must erase them
+/// once that node is back.
 #[test]
 fn a_witness_erases_the_entries_that_it_has_held() {
     let mut cluster = Cluster::init("erase-witness", 2).with_long_timeouts().serving();
@@ -269,7 +280,7 @@ fn it_fails_while_a_node_is_down_or_a_file_may_hold_deleted_data() {
         "wal/0001.wal.old",
         "copy",
     ];
-    // A directory stands for a snapshot that cannot be removed.
+    // A directory with a snapshot's name simulates a snapshot that cannot be removed.
     let written =
         ["before-rejoin/1/deferred.log", named[1], "snapshots/snapshot-1-1.qs/x", named[3], named[4]];
     for name in written.into_iter().chain(["snapshots/snapshot-1-2.qs.own.tmp"]) {

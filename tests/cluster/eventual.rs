@@ -1,5 +1,8 @@
-//! The eventual class in real processes: a node alone, restarts, non-members, changes of members, and a
-//! network split in network namespaces.
+//! Tests *eventual* classes on real processes. Their replicas accept writes without a quorum and merge them
+//! later. A *tombstone* records a deletion until all replicas have seen it.
+//!
+//! The tests cover a node that is alone, restarts, non-members, changes of members, and a network split.
+//! `network.part` drops all packets between two sets of nodes, and `network.mend` restores all links.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use super::root::Network;
@@ -21,6 +24,7 @@ fn write(cluster: &Cluster, node: usize, commands: &[&str]) {
     }
 }
 
+/// Waits until `command` returns `expected` on every running node.
 fn await_everywhere(cluster: &Cluster, command: &str, expected: &Reply) {
     for node in cluster.running() {
         let is_there = || call(cluster, node, command) == *expected;

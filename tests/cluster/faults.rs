@@ -1,4 +1,9 @@
-//! Crashes, pauses and full disks under verified load: nothing acknowledged is lost, nothing stale is read, nothing counts twice.
+//! Tests crashes, pauses, full disks and damaged logs: no acknowledged write is lost, no read is stale, and
+//! no increment counts twice.
+//!
+//! `Load` runs clients that record their history, and `load.finish` checks it for linearizability.
+//! `load.fault(name)` marks the start of a fault, and `recovered(n)` waits until `n` later writes are
+//! acknowledged.
 
 use super::full_disk::move_data;
 use super::harness::{Client, Cluster, Reply, await_some, await_true};
@@ -65,6 +70,8 @@ fn sigstop_of_the_leader_under_load() {
     load.finish(&cluster);
 }
 
+/// The only remaining node is stopped while commands wait for a quorum. It must answer them with temporary
+/// errors and exit without waiting for its drain timeout.
 #[test]
 fn the_last_node_answers_what_is_pending_and_ends() {
     let mut cluster = Cluster::init("last", 3);

@@ -1,4 +1,5 @@
-//! The operator's commands when one of four nodes has a Byzantine admin endpoint.
+//! Tests that `ctl` commands stay correct when one of four PBFT nodes has a Byzantine admin endpoint. The
+//! tests kill a node, and serve forged answers on its admin port.
 
 use super::harness::{Cluster, await_some, http_get};
 use super::members::change;
@@ -54,6 +55,8 @@ fn forge(honest: &str, accomplice: &str, node: u8) -> Value {
     output
 }
 
+/// The forged answers must not change which keys the operator signs in a key rotation, nor prevent the
+/// replacement of the faulty node.
 #[test]
 fn one_byzantine_node_neither_chooses_what_the_operator_signs_nor_avoids_replacement() {
     let mut cluster = Cluster::start_pbft("planes", 4);

@@ -27,6 +27,7 @@ const HELD_MAX: usize = 32 << 20;
 struct Flooder {
     node: Node,
     sequence: u64,
+    /// Padding of `BALLAST_BYTES` bytes.
     ballast: Body,
     /// `None` if its requests carry invalid signatures.
     key: Option<SigningKey>,
@@ -61,7 +62,8 @@ impl Flooder {
         }
     }
 
-    /// Sends every node another request, together with one in the name of node 1, which the nodes ignore.
+    /// Sends every node another request. A large second request falsely names node 1 as its sender, so the
+    /// nodes discard it. They must not keep its frame in memory for the sake of the first.
     fn ask(&mut self) {
         self.sequence += 1;
         let (origin, sequence) = (Origin { node: CLIENT, lane: 0, boot: 1 }, self.sequence);
@@ -87,7 +89,9 @@ impl Flooder {
     }
 }
 
-fn endure(name: &str, is_signed: bool) {
+/// Floods a PBFT group under load. Checks that other clients make progress, and that each node's peak memory
+/// grows by less than `HELD_MAX`.
+fn run_flood(name: &str, is_signed: bool) {
     let cluster = Cluster::init_pbft(name, NODES.into(), 1).elected();
     let (load, mut flooder) = (Load::start(&cluster), Flooder::of(&cluster, is_signed));
     load.await_more(ENOUGH);
@@ -106,11 +110,11 @@ fn endure(name: &str, is_signed: bool) {
 }
 
 #[test]
-fn a_client_that_floods_the_group_takes_bounded_memory_and_nobodys_turn() {
-    endure("flood", true);
+fn a_flooding_client_takes_bounded_memory_and_starves_no_other_client() {
+    run_flood("flood", true);
 }
 
 #[test]
-fn a_client_that_floods_the_group_with_what_it_has_not_signed_takes_no_more() {
-    endure("flood-unsigned", false);
+fn a_flood_with_invalid_signatures_takes_bounded_memory_and_starves_no_other_client() {
+    run_flood("flood-unsigned", false);
 }

@@ -1,5 +1,8 @@
-//! How a node behaves when its disk is full, or its file system has no direct I/O. The `faults` module checks
-//! that nothing is lost when disks fill up under load.
+//! Tests how a node behaves when its disk is full, or its file system has no direct I/O. The `faults` module
+//! checks that nothing is lost when disks fill up under load.
+//!
+//! The tests need root, to put a node's data on a small file system. A *filler* is a file that takes up all
+//! its free space.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true, copy_directory};
 use super::root::{Mounted, is_root};
@@ -42,11 +45,13 @@ pub(super) fn move_data(cluster: &Cluster, node: usize, place: &Path) {
     std::os::unix::fs::symlink(&moved, &data).expect("a link");
 }
 
+/// Writes the filler until its file system is full.
 pub(super) fn fill(filler: &PathBuf) {
     let filled = std::fs::write(filler, vec![1u8; DISK_BYTES as usize]);
     assert!(filled.is_err(), "the file system is smaller than the filler");
 }
 
+/// Waits until the node's `/readyz?verbose` page contains `what`.
 fn await_readiness(cluster: &Cluster, node: usize, what: &str) {
     let page = || cluster.http_get(node, "/readyz?verbose").map(|(_, body)| body);
     await_some(
@@ -55,6 +60,7 @@ fn await_readiness(cluster: &Cluster, node: usize, what: &str) {
     );
 }
 
+/// Waits until a write through `node` succeeds.
 fn await_write(cluster: &Cluster, node: usize) {
     cluster.ask_until(node, "SET again 1", Reply::is_ok);
 }
@@ -195,8 +201,9 @@ fn a_cluster_whose_disks_are_all_full_reads_backs_up_deletes_and_recovers() {
     drop(mounts);
 }
 
-/// The other nodes continue until the third is stuck. Then the data is replaced by new data, which fits on
-/// that node's disk only without the old.
+/// Fills node 3's disk, and writes through the others until that node cannot catch up. Then deletes most
+/// keys. The remaining data fits on node 3's disk only without its old data, so the node must discard that
+/// and catch up.
 fn outgrow_one_disk(name: &str, flags: &[&str], nodes: usize) {
     if !is_root() {
         return crate::skip("a full disk needs root to mount a small file system");
@@ -253,6 +260,8 @@ fn a_leader_keeps_no_deleted_values_for_a_follower_that_is_down() {
     fill_with_a_node_down("full-down-leader", 3);
 }
 
+/// Kills node 2, and writes until the small disk of node 3 is full. After all keys are deleted and compacted,
+/// writes must resume. `leader` is the node that leads meanwhile.
 fn fill_with_a_node_down(name: &str, leader: usize) {
     let Some((mut cluster, mount, _)) = on_a_small_disk(name, 3) else { return };
     if cluster.await_leader() != leader {
@@ -315,8 +324,10 @@ fn a_replica_is_not_moved_to_a_node_without_room_for_it() {
     drop(mount);
 }
 
+/// One node of three has a full disk. It refuses its clients' writes and does not lead, causes no election,
+/// and catches up once it has space.
 #[test]
-fn one_of_three_says_so_to_its_clients_and_disturbs_nobody() {
+fn one_full_node_of_three_refuses_writes_and_causes_no_election() {
     let Some((mut cluster, mount, filler)) = on_a_small_disk("full-one", 3) else { return };
     fill(&filler);
     let value = "v".repeat(64 << 10);

@@ -1,4 +1,8 @@
-//! Several groups on several shards, in real processes: mixed protocols under faults, isolation, idle groups and the shared log.
+//! Tests nodes that run several groups on several shards: mixed protocols under faults, isolation between
+//! groups, idle groups, and the log that a shard's groups share.
+//!
+//! `Load` runs clients whose history `load.finish` checks for linearizability. `load.fault(name)` marks the
+//! start of a fault, and `recovered(n)` waits until `n` later writes are acknowledged.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate};
 use super::load::Load;
@@ -44,7 +48,8 @@ fn leader(cluster: &Cluster, group: &str) -> usize {
     await_some(|| ask().1["leader"].as_u64(), || format!("{group} has a leader: {:?}", ask())) as usize
 }
 
-/// Waits until `field` of each running node's group counts has this value.
+/// Waits until `/statusz` on each running node reports `count` groups in the state `field`, such as `led`
+/// (this node leads them) or `awake` (they send their own heartbeats).
 fn await_counts(cluster: &Cluster, field: &str, count: u64) {
     let counts = || cluster.running().into_iter().map(|node| status(cluster, node, "")["groups"].clone());
     let is_met = || counts().all(|counts| counts[field] == count);
@@ -114,6 +119,8 @@ fn a_full_group_and_a_group_without_quorum_do_not_stop_the_others() {
     all_serve(&cluster, &["key", "small:key", "pair:key"]);
 }
 
+/// Each of four nodes must lead 7 of the 28 groups. Idle groups must send no messages of their own, and still
+/// elect new leaders when a node dies.
 #[test]
 fn idle_groups_are_silent_have_even_leaders_and_outlive_them() {
     const PARTITIONS: u32 = 24;
@@ -148,6 +155,7 @@ fn idle_groups_are_silent_have_even_leaders_and_outlive_them() {
     all_serve(&cluster, &keys);
 }
 
+/// A busy group's log segments must be freed although an idle group once wrote to the same log.
 #[test]
 fn an_idle_group_does_not_pin_the_shared_log() {
     const WRITTEN_MIB: usize = 96;
@@ -204,7 +212,7 @@ fn ctl_addresses_a_group_by_name_partition_or_id() {
     assert!(text.contains("3 groups on 1 shard"), "{text}");
 }
 
-/// A Raft cluster as release 0.1.0 made it.
+/// Returns a Raft cluster as release 0.1.0 made it: without an operator key, and at feature level 1.
 fn cluster_of_the_first_release(name: &str) -> Cluster {
     let cluster = Cluster::init(name, 4);
     std::fs::remove_file(cluster.dir.join("operator.key")).expect("init wrote it");

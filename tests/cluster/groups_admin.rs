@@ -1,4 +1,5 @@
-//! Creating, listing and dropping groups on running clusters, with `ctl groups` and over HTTP.
+//! Tests creating, listing and dropping classes on running clusters, with `ctl groups` and over HTTP. Once a
+//! cluster has a PBFT class, each change of the catalog needs the operator's signature.
 
 use super::harness::{Cluster, Reply, Run, await_true, http_exchange, quorate};
 use quorate_catalog::Catalog;
@@ -11,6 +12,7 @@ pub(super) fn ctl(cluster: &Cluster, args: &str) -> (i32, String) {
     (code.expect("it exits"), said)
 }
 
+/// Runs `ctl`, asserts that it succeeds, and returns its JSON output.
 #[track_caller]
 pub(super) fn ctl_json(cluster: &Cluster, args: &str) -> Value {
     let (code, said) = ctl(cluster, &format!("{args} -o json"));
@@ -18,6 +20,7 @@ pub(super) fn ctl_json(cluster: &Cluster, args: &str) -> Value {
     serde_json::from_str(&said).expect("JSON")
 }
 
+/// Runs `ctl`, and asserts that it fails and prints `expected`.
 #[track_caller]
 pub(super) fn refused(cluster: &Cluster, args: &str, expected: &str) {
     let (code, said) = ctl(cluster, args);
@@ -37,6 +40,7 @@ pub(super) fn http(cluster: &Cluster, request: &str, body: impl AsRef<[u8]>) -> 
     http_with(cluster, token.trim(), request, body.as_ref())
 }
 
+/// Returns the class name of each group, so a class appears once per partition.
 fn names(cluster: &Cluster) -> Vec<String> {
     let list = ctl_json(cluster, "groups list");
     let name = |group: &Value| group["name"].as_str().expect("a name").to_string();
@@ -83,6 +87,8 @@ fn groups_are_created_listed_and_dropped_over_http() {
     assert_eq!(cluster.http_get(1, "/groups?group=chat").expect("it answers").0, 404);
 }
 
+/// The class with the prefix `a:` is dropped while its only member is down. The class with the nested prefix
+/// `a:b:` keeps its keys.
 #[test]
 fn a_class_without_quorum_is_dropped_and_its_child_stays() {
     let mut cluster = Cluster::start("groups-quorum", 3);
@@ -111,6 +117,9 @@ fn a_class_without_quorum_is_dropped_and_its_child_stays() {
     }
 }
 
+/// The cluster starts at feature level 1, without signing keys or an operator key. A Raft class can be
+/// created once all nodes run and the level has risen. A PBFT class also needs the same operator key on every
+/// node.
 #[test]
 fn a_raft_cluster_without_keys_gets_raft_groups_and_then_pbft_groups() {
     let mut cluster = Cluster::init("groups-keys", 4);

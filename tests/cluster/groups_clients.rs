@@ -1,4 +1,5 @@
-//! What Redis clients see of a cluster with several groups.
+//! Tests what Redis clients see of a cluster with several groups: every node serves every key, without
+//! redirects. A *master* is a node that `CLUSTER SLOTS` lists as the leader of a range of hash slots.
 
 use super::harness::{Client, Cluster, Reply, Run, await_true, has};
 use std::collections::BTreeSet;
@@ -13,7 +14,8 @@ fn init(name: &str, shards: &str, members: &str) -> Cluster {
     Cluster::init_flags(name, 3, &flags).with_group(&class)
 }
 
-/// Starts the nodes, and waits until every group serves and the leaders are spread.
+/// Starts the nodes, deletes the key that the harness writes, and waits until every group serves and each
+/// node leads a partition.
 fn start(cluster: Cluster) -> Cluster {
     let cluster = cluster.serving();
     assert_eq!(cluster.client(1).call("DEL harness:probe"), Reply::Integer(1));
@@ -78,6 +80,8 @@ fn every_node_serves_every_key_and_commands_span_groups() {
     assert_eq!(clients[0].call("DBSIZE"), Reply::Integer(0));
 }
 
+/// With `client.single_master`, a node announces one master only. A client that sums `DBSIZE` over all
+/// masters then gets the right total.
 #[test]
 fn with_a_single_master_a_client_that_asks_every_master_counts_each_key_once() {
     let mut cluster = start(init("groups-master", "1", "[1, 2]").with_long_timeouts());

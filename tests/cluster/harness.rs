@@ -1,4 +1,9 @@
-//! A cluster of real processes on loopback.
+//! The harness of the cluster tests. A [`Cluster`] creates, starts, configures, queries and kills real
+//! `quorate` processes on loopback.
+//!
+//! Nodes are numbered from 1. The `init` functions only create the files, and `serving` or `elected` then
+//! starts the nodes. To find a leader, the harness writes the key `harness:probe`, which therefore appears in
+//! key counts.
 
 mod admin;
 mod program;
@@ -33,10 +38,12 @@ static NEXT_BASE: AtomicU16 = AtomicU16::new(0);
 /// The base ports of the existing clusters. Their ports look free while their first nodes are down.
 static TAKEN_BASES: Mutex<Vec<u16>> = Mutex::new(Vec::new());
 
-/// Five small clusters at a time, or one that is large. Most of them wait for timers.
+/// The most nodes that all tests together may run at once: five small clusters, or one large one. Most of
+/// their time is spent waiting for timers. `RUNNING` lists the reservations, and `RESERVATION_ENDED` signals
+/// that one has ended.
 const NODES_AT_A_TIME: usize = 17;
 static RUNNING: Mutex<Vec<(ThreadId, usize)>> = Mutex::new(Vec::new());
-static FEWER: Condvar = Condvar::new();
+static RESERVATION_ENDED: Condvar = Condvar::new();
 /// Held by the test that is next in line, so that small clusters do not starve a large one.
 static NEXT: Mutex<()> = Mutex::new(());
 
@@ -46,36 +53,42 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// A test's reservation of the machine, in nodes. At most `NODES_AT_A_TIME` are reserved at once.
-struct Turn((ThreadId, usize));
+struct Reservation((ThreadId, usize));
 
-impl Turn {
-    /// Waits until `nodes` more nodes may run. A test that has a turn already does not wait, because that
-    /// could deadlock.
-    fn of(nodes: usize) -> Turn {
+impl Reservation {
+    /// Waits until `nodes` more nodes may run. A test that has a reservation already does not wait, because
+    /// that could deadlock.
+    fn of(nodes: usize) -> Reservation {
         let share @ (test, nodes) = (std::thread::current().id(), nodes.min(NODES_AT_A_TIME));
         let waits = lock(&RUNNING).iter().all(|(other, _)| *other != test);
         let _next = waits.then(|| lock(&NEXT));
         let is_full = |running: &mut Vec<(ThreadId, usize)>| {
             waits && NODES_AT_A_TIME < nodes + running.iter().map(|(_, nodes)| nodes).sum::<usize>()
         };
-        FEWER.wait_while(lock(&RUNNING), is_full).unwrap_or_else(PoisonError::into_inner).push(share);
-        Turn(share)
+        RESERVATION_ENDED
+            .wait_while(lock(&RUNNING), is_full)
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(share);
+        Reservation(share)
     }
 }
 
-impl Drop for Turn {
+impl Drop for Reservation {
     fn drop(&mut self) {
         let mut running = lock(&RUNNING);
         let own = running.iter().position(|share| *share == self.0).expect("it was admitted");
         running.swap_remove(own);
-        FEWER.notify_all();
+        RESERVATION_ENDED.notify_all();
     }
 }
 
+/// A test cluster. Dropping it kills its nodes and, unless the test has failed, deletes its directory.
 pub struct Cluster {
-    turn: Option<Turn>,
+    reservation: Option<Reservation>,
+    /// The base of its range of ports.
     base: u16,
     pub dir: PathBuf,
+    /// The process of each node (node 1 first), or `None` while the node is down.
     pub nodes: Vec<Option<Process>>,
     /// Client addresses, by node (node 1 first).
     pub clients: Vec<String>,
@@ -123,9 +136,9 @@ impl Cluster {
 
     /// Waits until no other cluster runs, for a test of how fast things happen.
     pub fn alone(mut self) -> Cluster {
-        // Releases the turn before waiting. Otherwise two tests could wait for each other.
-        drop(self.turn.take());
-        self.turn = Some(Turn::of(NODES_AT_A_TIME));
+        // Releases the reservation before waiting. Otherwise two tests could wait for each other.
+        drop(self.reservation.take());
+        self.reservation = Some(Reservation::of(NODES_AT_A_TIME));
         self
     }
 
@@ -153,7 +166,7 @@ impl Cluster {
         self.admins[id - 1] = self.member(id, "admin");
     }
 
-    /// Starts `count` nodes, each in its own network namespace, and waits until they serve. `more` has flags
+    /// Starts `count` nodes, each in its own network namespace, and waits until one leads. `more` has flags
     /// for `init`.
     pub fn start_apart(name: &str, count: usize, network: &Network, more: &[&str]) -> Cluster {
         let hosts: Vec<String> = (1..=count).map(|node| network.host(node)).collect();
@@ -183,7 +196,7 @@ impl Cluster {
         cluster
     }
     fn init_with(program: Command, name: &str, count: usize, hosts: &[String], more: &[&str]) -> Cluster {
-        let turn = Some(Turn::of(count));
+        let reservation = Some(Reservation::of(count));
         let dir = std::env::temp_dir().join(format!("quorate-test-{}-{name}", std::process::id()));
         let _ = std::fs::remove_dir_all(&dir);
         let base = free_base(count as u16);
@@ -193,7 +206,7 @@ impl Cluster {
         let hosts: Vec<&str> = hosts.iter().flat_map(|host| ["--hosts", host.as_str()]).collect();
         launch::init(program, &dir, count / regions, base, &[&hosts[..], more].concat()).expect("init");
         let mut cluster = Cluster {
-            turn,
+            reservation,
             base,
             dir,
             nodes: (0..count).map(|_| None).collect(),
@@ -240,7 +253,8 @@ impl Cluster {
     pub fn with_long_timeouts(self) -> Cluster {
         self.with("times", "write_wait", "30s").with("times", "answer_within", "30s")
     }
-    /// Routes the links between all nodes through a proxy, before the first start.
+    /// Routes the links between all nodes through a fault-injecting proxy, before the first start. `shape`
+    /// gives each link's latency and faults.
     pub fn proxy(&self, shape: &Shape) -> Wan {
         let site =
             |node| Site { id: node as u8, peer: self.member(node, "peer"), config: self.config_path(node) };
@@ -273,7 +287,7 @@ impl Cluster {
         edit(table.as_table_mut().expect("a section"));
         std::fs::write(self.config_path(node), config.to_string()).expect("the file is ours");
     }
-    /// An address of a node, from its own configuration.
+    /// Returns a node's `client`, `peer` or `admin` address, as `kind` selects, from its own configuration.
     pub fn member(&self, node: usize, kind: &str) -> String {
         address_of(&self.config(node), node, kind)
     }
@@ -435,7 +449,8 @@ impl Cluster {
         self.running().into_iter().filter(|other| *other != node).collect()
     }
 
-    /// Replaces `default` by a user with these rules, as whom all further clients log in.
+    /// Turns off the user `default`, and creates the user `app` with these access rules. All further clients
+    /// log in as `app`.
     pub fn with_user(mut self, rules: &str) -> Cluster {
         let mut client = self.client(1);
         for line in [
@@ -513,6 +528,7 @@ impl ClientProcess {
     pub fn await_exit(&mut self) -> Option<i32> {
         await_some(|| self.process.try_wait().expect("it is ours"), || "the client stops".into()).code()
     }
+    /// Sends `SIGHUP`, which makes the client reload its settings.
     pub fn hang_up(&self) {
         // SAFETY: plain system call on a child of ours that has not been waited for.
         assert_eq!(unsafe { libc::kill(self.process.id() as i32, libc::SIGHUP) }, 0);
@@ -529,7 +545,8 @@ impl Drop for Cluster {
     }
 }
 
-/// Calls `ask` until it returns a value. Panics after the timeout, which only a broken node reaches.
+/// Calls `ask` until it returns a value. Panics after the timeout, which only a broken node reaches. `what`
+/// describes the awaited condition for that panic.
 pub fn await_some<T>(ask: impl FnMut() -> Option<T>, what: impl Fn() -> String) -> T {
     let answer = wait::poll(TIMEOUT, Duration::from_millis(20), ask, Option::is_some);
     answer.unwrap_or_else(|| panic!("waited in vain: {}", what()))

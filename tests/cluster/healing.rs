@@ -1,4 +1,9 @@
-//! Clusters that heal themselves or alert an operator, and the audit trail that records it.
+//! Tests *healing*: a cluster reacts to a faulty or overloaded node by itself, or alerts the operator (an
+//! *escalation*). The audit trail records both.
+//!
+//! In the mode `act` the cluster carries out its decisions, and in `advise` it only reports them. One node,
+//! the *controller*, decides. A *suspect* is a node that fault detection has flagged. *Restrictions* isolate
+//! it, for example by stopping its reads.
 //!
 //! A busy machine can make any node a suspect, so these tests wait for the entries that they expect and
 //! tolerate others.
@@ -14,7 +19,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 /// Sets `[healing]` on the initial nodes, with short times unless `settings` has others.
-fn with(cluster: Cluster, settings: &[(&str, &str)]) -> Cluster {
+fn with_healing(cluster: Cluster, settings: &[(&str, &str)]) -> Cluster {
     for (key, value) in [("replace_after", "3s"), ("cooldown", "500ms")].iter().chain(settings) {
         cluster.set_all("healing", key, *value);
     }
@@ -26,11 +31,13 @@ fn post(cluster: &Cluster, node: usize, path: &str, body: &Value) -> Result<Stri
     client.post_body(path, body.to_string().as_bytes()).map(|reply| reply.body)
 }
 
+/// Creates and starts a node, and registers it as a spare.
 fn add_spare(cluster: &mut Cluster, id: usize) {
     cluster.join(id);
     start_spare(cluster, id);
 }
 
+/// Like `add_spare`, for a node whose files exist already.
 pub(super) fn start_spare(cluster: &mut Cluster, id: usize) {
     let file = cluster.config_path(id).display().to_string();
     cluster.flags[id - 1] = vec!["--standby".into()];
@@ -38,7 +45,7 @@ pub(super) fn start_spare(cluster: &mut Cluster, id: usize) {
     assert_eq!(cluster.await_ctl(["members", "add", "--role", "spare", "--member", &file])["spare"], id);
 }
 
-/// Waits for an entry of the trail whose text contains `text`.
+/// Waits for an entry of the audit trail with this kind and name, whose text contains `text`.
 fn await_entry(cluster: &Cluster, kind: &str, name: &str, text: &str) {
     let trail = || cluster.poll(cluster.running()[0], "/audit?local");
     let fits = |entry: &Value| {
@@ -50,7 +57,7 @@ fn await_entry(cluster: &Cluster, kind: &str, name: &str, text: &str) {
     await_some(find, || format!("{kind} {name} {text:?} in {}", trail()));
 }
 
-/// Waits until `ctl status` gives these numbers for the classes.
+/// Waits until `ctl status` reports, for each class in order, that this many more nodes may fail.
 fn await_may_fail(cluster: &Cluster, expected: &[u64]) {
     let classes = || cluster.ctl(["status"]).1["classes"].as_array().cloned().unwrap_or_default();
     await_true(
@@ -94,7 +101,7 @@ fn a_dead_node_is_escalated_until_a_spare_replaces_it_in_every_group() {
         3,
         &["--partitions", "2", "--group", "chat:raft:chat:", "--group", "cart:eventual:cart:"],
     );
-    let mut cluster = with(cluster, &[("webhook", &url)]).serving();
+    let mut cluster = with_healing(cluster, &[("webhook", &url)]).serving();
     for key in ["secret-key", "chat:1"] {
         assert_eq!(cluster.served(1, ["SET", key, "secret-value"]), Reply::ok());
     }
@@ -141,7 +148,7 @@ fn a_dead_node_is_escalated_until_a_spare_replaces_it_in_every_group() {
 
 #[test]
 fn leadership_is_kept_off_a_suspect_until_it_recovers() {
-    let mut cluster = with(Cluster::init("heal-suspect", 3), &[("mode", "advise")]);
+    let mut cluster = with_healing(Cluster::init("heal-suspect", 3), &[("mode", "advise")]);
     cluster.flags[2] = vec!["--clock-skew=5s".into()];
     let mut cluster = cluster.serving();
     let lead = |cluster: &Cluster| {
@@ -167,9 +174,11 @@ fn leadership_is_kept_off_a_suspect_until_it_recovers() {
     lead(&cluster);
 }
 
+/// The test imposes restrictions on a drained node through `/healing/observe`. The node refuses reads and
+/// still serves writes. Lifting the restrictions must not undo the drain.
 #[test]
 fn restrictions_stop_reads_and_pace_clients_and_leave_a_drain_alone() {
-    let cluster = with(Cluster::init("heal-restrict", 3), &[("mode", "off")]).serving();
+    let cluster = with_healing(Cluster::init("heal-restrict", 3), &[("mode", "off")]).serving();
     let observe = |steps: Value| {
         post(&cluster, 2, "/healing/observe", &json!({ "restrictions": steps })).expect("it answers")
     };
@@ -196,7 +205,7 @@ fn a_spare_joins_under_read_overload_and_gets_its_share_when_promoted() {
         ("rebalance_after", "1s"),
         ("replace_after", "60s"),
     ];
-    let mut cluster = with(cluster, &settings).serving();
+    let mut cluster = with_healing(cluster, &settings).serving();
     add_spare(&mut cluster, 4);
     let joined = || {
         (0..10).for_each(|_| drop(cluster.served(1, ["GET", "k"])));
@@ -215,11 +224,12 @@ fn a_spare_joins_under_read_overload_and_gets_its_share_when_promoted() {
     await_true(has_its_share, || cluster.poll(4, "/groups").to_string());
 }
 
+/// A spare replaces a dead node only in classes that do not list their nodes explicitly.
 #[test]
 fn a_spare_gets_no_class_with_named_nodes() {
     let cluster = Cluster::init_flags("heal-named", 3, &["--group", "any:raft:any:"])
         .with_group("name = 'cards'\nprotocol = 'raft'\nprefix = 'cards:'\nnodes = [1, 2, 3]");
-    let mut cluster = with(cluster, &[("rebalance_after", "1s")]).serving();
+    let mut cluster = with_healing(cluster, &[("rebalance_after", "1s")]).serving();
     cluster.await_ctl("groups create --name pii --protocol eventual --prefix pii: --nodes 1,2,3");
     assert_eq!(cluster.served(1, "SET cards:1 ann"), Reply::ok());
     add_spare(&mut cluster, 4);
@@ -231,9 +241,12 @@ fn a_spare_gets_no_class_with_named_nodes() {
     assert_eq!(cluster.served(4, "GET cards:1"), Reply::bulk("ann"));
 }
 
+/// Registering a spare makes the operator sign its replacements in advance, and each node stores a share of
+/// that approval. The replacement then works without the operator key. A node refuses to release its share
+/// against a healthy member.
 #[test]
 fn a_byzantine_tolerant_cluster_replaces_a_dead_node_by_what_the_operator_has_presigned() {
-    let mut cluster = with(Cluster::init_pbft("heal-presigned", 4, 0), &[]).serving();
+    let mut cluster = with_healing(Cluster::init_pbft("heal-presigned", 4, 0), &[]).serving();
     add_spare(&mut cluster, 5);
     // This invalidates the operator's first approval of the spare.
     cluster.await_ctl(["keys", "rotate", "--id", "2"]);
@@ -250,7 +263,7 @@ fn a_byzantine_tolerant_cluster_replaces_a_dead_node_by_what_the_operator_has_pr
 #[test]
 fn a_mixed_cluster_keeps_a_drained_node_and_then_replaces_it_without_the_operator_key() {
     let groups = ["--group", "bank:pbft:bank:", "--group", "cart:eventual:cart:"];
-    let mut cluster = with(Cluster::init_flags("heal-mixed", 4, &groups), &[]).serving();
+    let mut cluster = with_healing(Cluster::init_flags("heal-mixed", 4, &groups), &[]).serving();
     add_spare(&mut cluster, 5);
     cluster.await_ctl(["groups", "create", "--name", "late", "--protocol", "paxos", "--prefix", "late:"]);
     std::fs::remove_file(cluster.dir.join("operator.key")).expect("init wrote it");
@@ -296,7 +309,8 @@ pub fn with_proven_fault(start: impl FnOnce(Vec<String>) -> Cluster) -> Cluster 
 #[cfg(feature = "byzantine")]
 fn a_proven_faulty_node_is_replaced() {
     let cluster = with_proven_fault(|flags| {
-        let mut cluster = with(Cluster::init_pbft("heal-convicted", 4, 0), &[("replace_after", "60s")]);
+        let mut cluster =
+            with_healing(Cluster::init_pbft("heal-convicted", 4, 0), &[("replace_after", "60s")]);
         cluster.flags[0] = flags;
         let mut cluster = cluster.serving();
         add_spare(&mut cluster, 5);
@@ -307,6 +321,8 @@ fn a_proven_faulty_node_is_replaced() {
     assert_eq!(cluster.served(5, ["GET", "harness:probe"]), Reply::bulk("1"));
 }
 
+/// `ctl audit verify` must detect an edited export of the audit trail, and a node whose stored trail was
+/// altered.
 #[test]
 fn verify_finds_a_changed_export_and_a_changed_replica() {
     let mut cluster = snapshots::start(Cluster::init("heal-audit", 3), "0s");
@@ -345,7 +361,7 @@ fn verify_finds_a_changed_export_and_a_changed_replica() {
 #[test]
 fn a_spare_joins_when_memory_runs_short() {
     let cluster = Cluster::init_flags("heal-memory", 3, &["--replicas", "3", "--partitions", "4"]);
-    let mut cluster = with(cluster, &[("replace_after", "60s")]).serving();
+    let mut cluster = with_healing(cluster, &[("replace_after", "60s")]).serving();
     add_spare(&mut cluster, 4);
     cluster.ctl_ok("healing grow --above 100KiB");
     (0..4).for_each(|key| _ = cluster.served(1, format!("SETRANGE {key} 30000 v")));
@@ -357,7 +373,7 @@ fn a_spare_joins_when_memory_runs_short() {
 #[test]
 fn a_zero_trust_cluster_heals_over_its_peer_links() {
     let flags = ["--zero-trust", "--group", "bank:pbft:bank:"];
-    let mut cluster = with(Cluster::init_flags("heal-zero-trust", 4, &flags), &[]).serving();
+    let mut cluster = with_healing(Cluster::init_flags("heal-zero-trust", 4, &flags), &[]).serving();
     add_spare(&mut cluster, 5);
     assert_eq!(cluster.start_client(64).client().served("SET bank:1 1"), Reply::ok());
     std::fs::remove_file(cluster.dir.join("operator.key")).expect("init wrote it");

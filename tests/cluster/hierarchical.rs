@@ -1,4 +1,9 @@
-//! Hierarchical consensus in real processes: the loss of regional leaders, of a whole region and of all nodes, and a region that is cut off.
+//! Tests hierarchical consensus on real processes. Each region runs Raft, and its leader *represents* it as
+//! one member of a global PBFT group. That group replicates the keys `global:*`, while keys such as `r2:*`
+//! belong to one region.
+//!
+//! The tests kill regional leaders, a whole region and all nodes, and cut a region off (`network.part`,
+//! undone by `network.mend`). `Load` runs clients whose history `load.finish` checks for linearizability.
 
 use super::groups_admin::{ctl_json, refused};
 use super::harness::{Cluster, Reply, Run, quorate};
@@ -77,6 +82,8 @@ fn a_region_that_is_cut_off_serves_its_own_keys_and_catches_up_on_the_global_one
     all_serve(&cluster, &cluster.running());
 }
 
+/// A hierarchical class needs at least four evenly filled regions, and a member can be replaced only within
+/// its region.
 #[test]
 fn a_class_created_later_serves_non_members_and_takes_only_fit_members() {
     let mut cluster = Cluster::init_flags("hierarchical-create", 8, &["--regions", "4"]).serving();

@@ -1,4 +1,5 @@
-//! Operator and node keys in SoftHSM, in a token directory of the test's own.
+//! Tests operator and node keys that are stored in a hardware security module (HSM), which SoftHSM emulates.
+//! A *token* is the PKCS#11 device that holds the keys. Each test has its own, in a temporary directory.
 
 use super::harness::{Cluster, Reply, Run, await_true, has};
 use super::rotation::under_load;
@@ -71,6 +72,7 @@ impl Hsm {
             .serving()
     }
 
+    /// Runs `ctl keys` with these arguments, and signs with the operator key in the token.
     fn rotate(&self, cluster: &Cluster, args: &str) {
         let key = self.path("operator.key");
         self.succeed(
@@ -79,6 +81,7 @@ impl Hsm {
         );
     }
 
+    /// Creates a new key for `node` in the token, and rotates the node's key to it.
     fn move_in(&self, cluster: &Cluster, node: usize) {
         self.succeed(
             &cluster.dir,
@@ -87,6 +90,7 @@ impl Hsm {
         self.rotate(cluster, &format!("rotate --id {node}"));
     }
 
+    /// Simulates plugging the token in or out, by renaming its directory.
     fn set_plugged(&self, is_plugged: bool) {
         let (from, to) = if is_plugged { ("unplugged", "plugged") } else { ("plugged", "unplugged") };
         fs::rename(self.path(from), self.path(to)).expect("it is ours");
@@ -97,6 +101,7 @@ fn text(path: PathBuf) -> String {
     fs::read_to_string(path).expect("it exists")
 }
 
+/// Node 2's key in the token must sign messages, decrypt its HoneyBadger key shares, and be rotatable.
 #[test]
 fn keys_in_a_token_sign_open_threshold_shares_and_rotate() {
     let Some(hsm) = Hsm::new("") else { return };
@@ -166,8 +171,9 @@ fn post_quantum_keys_keep_their_ml_dsa_half_beside_the_token() {
     assert_eq!(cluster.ask(1, "SET k v"), Reply::ok());
 }
 
+/// Each case is a faulty PKCS#11 URI, and a part of the error message that it must cause.
 #[test]
-fn a_wrong_uri_pin_or_key_is_refused_with_the_cure() {
+fn a_wrong_uri_pin_or_key_is_refused_with_the_remedy() {
     let Some(hsm) = Hsm::new("") else { return };
     let (dir, uri) = (hsm.0.path(), hsm.uri());
     fs::write(hsm.path("pin-wrong"), "000000").expect("it is ours");

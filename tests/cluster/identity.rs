@@ -4,6 +4,7 @@ use super::harness::{Cluster, Reply, Run, await_true, quorate};
 
 const EXIT_IO: Option<i32> = Some(6);
 
+/// Runs a node that is expected to refuse to start. Returns its exit code and standard error.
 fn start_and_end(cluster: &Cluster, node: usize) -> (Option<i32>, String) {
     let (code, _, stderr) = cluster.configured(node, "start").run();
     (code, stderr)
@@ -22,7 +23,7 @@ fn an_emptied_node_refuses_its_old_identity() {
 }
 
 #[test]
-fn anothers_disk_is_refused() {
+fn the_data_directory_of_another_node_is_refused() {
     let mut cluster = Cluster::start("foreign", 3);
     cluster.kill(2);
     cluster.kill(3);
@@ -34,8 +35,10 @@ fn anothers_disk_is_refused() {
     assert!(said.contains("node 2") && said.contains("node 3"), "it names both nodes: {said}");
 }
 
+/// The *mirror* (the directory `headers`) is a second copy of the log's headers, with which the node could
+/// repair the damage. Without it the node must refuse to start, and name the damaged segment.
 #[test]
-fn damage_in_the_middle_of_the_log_and_without_its_mirror_is_refused_with_its_place() {
+fn a_damaged_log_without_its_mirror_is_refused_and_the_segment_is_named() {
     let mut cluster = Cluster::init("damage", 3).with_long_timeouts().serving();
     let mut client = cluster.client(1);
     for i in 0..200 {
@@ -139,8 +142,8 @@ fn a_node_of_another_cluster_is_not_let_in() {
     assert!((1..=2).contains(&cluster.await_leader()), "the others go on without it");
 }
 
-/// As the only member, the node would commit writes by itself on top of the log that it shares with the
-/// others.
+/// Node 1's configuration is edited to list only itself, and it must refuse to start. As the only member, it
+/// would commit writes by itself on top of the log that it shares with the others.
 #[test]
 fn a_node_that_is_given_other_members_refuses() {
     let mut cluster = Cluster::start("regrouped", 3);

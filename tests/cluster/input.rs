@@ -1,4 +1,5 @@
-//! Flags and files as people type and save them, and what `config check` finds.
+//! Tests how Quorate handles user input: flags in the forms that people type, files saved on Windows, the
+//! `Host` and `Origin` headers of admin requests, and the problems that `config check` reports.
 
 use super::harness::{Cluster, Reply, Run, await_some, http_exchange, quorate};
 use serde_json::Value;
@@ -15,6 +16,8 @@ fn check(cluster: &Cluster, node: usize, set: &[String]) -> (Option<i32>, String
     cluster.configured(node, "config check").args(set.iter().flat_map(|pair| ["--set", pair])).printed()
 }
 
+/// Each accepted case has the flags, the expected peer addresses and the number of warnings. Each refused
+/// case has the flags and a part of the error.
 #[test]
 fn init_makes_one_node_per_host_however_the_hosts_are_typed() {
     let scratch = quorate_runtime::io::scratch::Scratch::new("typed-hosts");
@@ -51,6 +54,8 @@ fn init_makes_one_node_per_host_however_the_hosts_are_typed() {
     }
 }
 
+/// Each case has the request, its `Host` header, one further header (`A: b` is a placeholder) and the
+/// expected status.
 #[test]
 fn the_admin_endpoint_refuses_the_host_and_origin_of_another_site() {
     let cluster = Cluster::init("sites", 1).with("admin", "host_names", "a.invalid, Proxy.invalid").serving();

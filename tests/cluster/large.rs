@@ -1,10 +1,11 @@
-//! Values and commands that do not fit a log entry, on real processes.
+//! Tests values and commands that are too large for one log entry, on real processes. A node *uploads* such a
+//! command in chunks, which the store stages until the last has arrived.
 
 use super::harness::{Client, Cluster, Reply, await_some, await_true};
 
 const MIB: usize = 1 << 20;
 
-/// No two of its chunks are equal.
+/// Returns a value of `len` bytes in which no two chunks are equal.
 fn value(seed: usize, len: usize) -> String {
     let mut text: String =
         (0..=len / 1000).map(|line| format!("{:<1000}", seed * 1_000_000 + line)).collect();
@@ -12,7 +13,8 @@ fn value(seed: usize, len: usize) -> String {
     text
 }
 
-/// Fails without printing megabytes.
+/// Asserts that a command gets this reply. A failure prints only the start of the reply, which may have
+/// megabytes.
 #[track_caller]
 fn expect(client: &mut Client, argv: &[&str], expected: Reply) {
     let reply = client.served(argv);
@@ -39,7 +41,7 @@ fn survives_state_transfer_and_kill(mut cluster: Cluster, padding_mib: usize) {
         cluster.running().into_iter().all(|node| written < cluster.metric(node, "snapshot_slot"))
     };
     assert!(std::iter::repeat_with(has_snapshots).take(500).any(|is_done| is_done), "no snapshot is taken");
-    // These are only in the log.
+    // This change comes after the snapshot, so only the log has it.
     expect(&mut client, &["SETRANGE", "string", "1000", &field], Reply::Integer(string.len() as i64));
     let string = [&string[..1000], &field, &string[1000 + field.len()..]].concat();
     let check = |cluster: &Cluster, node: usize| {
@@ -70,6 +72,8 @@ fn full_tier_a_large_value_survives_state_transfer_and_kill_in_pbft() {
     survives_state_transfer_and_kill(cluster.serving(), 232);
 }
 
+/// A node dies during an upload, and its staged chunks must be freed. Then the 100,000 keys of one `MSET`
+/// must appear all at once.
 #[test]
 fn the_upload_of_a_dead_node_is_collected_and_a_large_mset_is_atomic() {
     let mut cluster = Cluster::init("large-abandoned", 3).with_long_timeouts().serving();

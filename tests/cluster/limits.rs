@@ -1,5 +1,6 @@
-//! Limits that the machine puts on a node (locked memory, io_uring, addresses, signals), and how clients see
-//! a dead node.
+//! Tests a node under the limits of its host: locked memory, a forbidden io_uring, a missing network, and
+//! signals. Also tests the optional io_uring features, the slow log, and how the `CLUSTER` commands show a
+//! dead node.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate};
 use super::root::is_root;
@@ -66,7 +67,7 @@ fn full_tier_twenty_nodes_of_one_user_fit_into_what_a_user_may_lock() {
     assert!(locked.contains(&format!(" {LOCKED_BYTES} ")), "{locked}");
 }
 
-/// Forbids io_uring to the process as containers do.
+/// Installs a seccomp filter that makes `io_uring_setup` fail, as containers do.
 pub(super) fn without_io_uring() -> io::Result<()> {
     let load_number = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
     let is_setup = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
@@ -187,6 +188,7 @@ fn the_user_signals_are_logged_and_do_not_stop_a_node() {
     assert_eq!(cluster.stop(1), Some(0));
 }
 
+/// A *receive bundle* is io_uring's way of filling several buffers in one completion.
 #[test]
 fn receive_bundles_can_be_turned_off() {
     if quorate_runtime::io::backend::is_epoll() {
@@ -200,6 +202,8 @@ fn receive_bundles_can_be_turned_off() {
     assert!(!line.contains("bundles"), "{line}");
 }
 
+/// Each pair is the text that the log has if a feature is on, and the text that it has if the kernel lacks
+/// the feature.
 #[test]
 fn a_node_serves_with_the_optional_io_uring_features_or_says_which_it_lacks() {
     if quorate_runtime::io::backend::is_epoll() {

@@ -20,7 +20,7 @@ const CLIENTS: usize = 2;
 /// The number of keys in use at a time. It is small, so that clients contend for them.
 const KEYS: u64 = 40;
 /// The clients move to new keys after this many operations, because short histories per key are quick to
-/// check.
+/// check. In this file, an `epoch` is the period of one such set of keys.
 const OPERATIONS: u64 = 800;
 /// Bytes that pad a value.
 const PADDING: usize = 200;
@@ -44,6 +44,7 @@ struct Shared {
     prefixes: &'static [&'static str],
     stop: AtomicBool,
     operations: AtomicU64,
+    /// All acknowledged writes.
     written: Mutex<Vec<Written>>,
 }
 
@@ -159,7 +160,7 @@ impl Load {
         self.shared.written.lock().expect("nobody panics in it").len()
     }
 
-    /// Marks the beginning of a fault.
+    /// Marks the beginning of a fault, which the test then causes. `name` labels it in the output.
     pub fn fault(&self, name: &str) -> Fault<'_> {
         Fault { load: self, name: name.to_string(), since: Instant::now() }
     }
@@ -221,17 +222,21 @@ impl Fault<'_> {
     }
 }
 
+/// One client of the load, which runs on its own thread.
 struct Worker {
     number: u64,
     addresses: Vec<String>,
+    /// The index in `addresses` of the next node to connect to.
     node: usize,
     client: Option<Client>,
     random: Prng,
+    /// Counts its commands, which makes each written value unique.
     writes: u64,
     writer: HistoryWriter,
     shared: Arc<Shared>,
 }
 
+/// Returns the name of key number `key` in the set of keys `epoch`.
 fn name(prefixes: &[&str], epoch: u64, key: u64) -> String {
     // Every fourth key is a counter.
     let kind = if key.is_multiple_of(4) { "counter" } else { "register" };
@@ -253,7 +258,8 @@ impl Worker {
         }
     }
 
-    /// Sends one command and records its reply.
+    /// Sends a read or a write of `key`, and records its reply. The write is `INCR` if `counts` is set, and
+    /// otherwise `SET`.
     fn operate(&mut self, key: &str, counts: bool) {
         let is_read = self.random.chance(1, 2);
         self.writes += 1;

@@ -1,4 +1,10 @@
-//! An operator changes the members and keys of a PBFT cluster with `quorate ctl`, while clients write.
+//! Tests changes of the members and keys of a PBFT cluster with `quorate ctl`, while clients write. Each
+//! change begins a new epoch. A new node or native client needs the *charter*, a file with the chain of epoch
+//! certificates, to learn the current members.
+//!
+//! `cluster.join(id)` only creates a new node's files, and returns the path of its configuration. `Load` runs
+//! clients whose history `load.finish` checks for linearizability. `load.fault(name)` marks the start of a
+//! disruption, and `recovered(n)` waits until `n` later writes are acknowledged.
 
 pub mod lifecycle;
 mod raft;
@@ -56,8 +62,8 @@ pub fn membership(answer: &Value) -> Membership {
 
 /// The peers to which a node has links.
 fn linked(cluster: &Cluster, node: usize) -> Vec<u64> {
-    let standing = cluster.json(node, "/statusz");
-    let up = standing["peers"].as_array().expect("peers").iter().filter(|peer| peer["up"] == true);
+    let statusz = cluster.json(node, "/statusz");
+    let up = statusz["peers"].as_array().expect("peers").iter().filter(|peer| peer["up"] == true);
     up.filter_map(|peer| peer["node"].as_u64()).collect()
 }
 
@@ -70,6 +76,9 @@ fn assert_demo_refuses(mut cluster: Cluster, members: [usize; 4]) {
     assert!(code == Some(2) && why.contains(&format!("now consists of nodes {members},")), "{why}");
 }
 
+/// `members add` is interrupted and the new node's charter is lost. With another node down, the group needs
+/// the new node for a quorum. Repeating the command must write the charter, although it reports that the node
+/// is a member already.
 #[test]
 fn a_repeated_add_writes_the_charter_of_a_node_that_the_quorum_needs() {
     let mut cluster =
@@ -90,7 +99,7 @@ fn a_repeated_add_writes_the_charter_of_a_node_that_the_quorum_needs() {
 }
 
 #[test]
-fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
+fn members_are_added_removed_and_replaced_and_a_key_is_rotated_under_load() {
     let mut cluster = Cluster::start_pbft("members", 4);
     let load = Load::through(&cluster, vec![1, 2]);
     load.await_more(ENOUGH);
@@ -98,7 +107,8 @@ fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
     let fifth = cluster.join(5);
     let fault = load.fault("a fifth node is let in");
     assert_eq!(change(&cluster, &["members", "add", "--member", &fifth]), [1, 2, 3, 4, 5]);
-    // An interrupted command may not have written it.
+    // An interrupted `add` may not have written the charter, so `members charter` must be able to write it
+    // too.
     let charter = cluster.config_path(5).with_extension("charter");
     std::fs::remove_file(&charter).expect("`add` wrote it");
     cluster.ctl_ok(format!("members charter --to {}", charter.display()));
@@ -162,7 +172,8 @@ fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
     assert_demo_refuses(cluster, [1, 2, 5, 6]);
 }
 
-/// A stolen copy of the old key file is useless.
+/// After a key rotation, a node that presents its old key gets no links. So a stolen copy of the old key file
+/// is useless.
 #[test]
 fn a_node_that_shows_a_key_of_an_earlier_epoch_is_refused() {
     let mut cluster = Cluster::start_pbft("members-keys", 4);
@@ -189,7 +200,7 @@ fn a_node_that_shows_a_key_of_an_earlier_epoch_is_refused() {
 }
 
 #[test]
-fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure() {
+fn invalid_and_unauthorised_changes_are_refused_with_the_reason() {
     let mut cluster = Cluster::start_pbft("members-refused", 4);
     let below = refusal(&cluster, &["members", "remove", "--id", "4"]);
     assert!(
@@ -237,10 +248,10 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
         membership: Membership { epoch, ..now_in.clone() },
     };
     let admin = cluster.operator(2, WAIT);
-    let hand_in = |reconfig: &ReconfigRequest, number: u64, key: &SigningKey| {
+    let submit = |reconfig: &ReconfigRequest, number: u64, key: &SigningKey| {
         admin.post_body("/members", &Signed::new(reconfig, number, GROUP_ONE, key).bytes())
     };
-    let why = |reconfig: &ReconfigRequest, key: &SigningKey| match hand_in(reconfig, 1, key) {
+    let why = |reconfig: &ReconfigRequest, key: &SigningKey| match submit(reconfig, 1, key) {
         Err(ClientError::Refused { status: 409, body, .. }) => body,
         other => panic!("{other:?}"),
     };
@@ -248,14 +259,14 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     assert!(forged.contains("not signed with the operator key of epoch 1"), "{forged}");
     let early = why(&reconfig(3, cluster_id), &operator);
     assert!(early.contains("is for epoch 3, but the cluster is in epoch 1 and the next is 2"), "{early}");
-    let repeated = hand_in(&reconfig(1, cluster_id), 1, &operator).expect("nothing is left to do");
+    let repeated = submit(&reconfig(1, cluster_id), 1, &operator).expect("nothing is left to do");
     assert!(repeated.body.contains("the requested epoch 1 is in effect"), "{}", repeated.body);
     let elsewhere = why(&reconfig(2, ClusterId([9; 16])), &operator);
     assert!(elsewhere.contains("the request is for cluster"), "{elsewhere}");
 
     // A valid request is submitted until it takes effect. It may time out, but is never refused.
     let again = || {
-        if let Err(why) = hand_in(&reconfig(2, cluster_id), 1, &operator) {
+        if let Err(why) = submit(&reconfig(2, cluster_id), 1, &operator) {
             assert!(why.to_string().contains("no answer within"), "{why}");
         }
         members(&cluster, 2)["epoch"] == 2
@@ -269,7 +280,7 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
         membership: Membership { faulty: 0, ..reconfig(3, cluster_id).membership },
         ..reconfig(3, cluster_id)
     };
-    let both = [hand_in(&reconfig(3, cluster_id), 1, &operator), hand_in(&other, 2, &operator)];
+    let both = [submit(&reconfig(3, cluster_id), 1, &operator), submit(&other, 2, &operator)];
     assert!(both.iter().any(Result::is_ok), "{both:?}");
     await_epoch(&cluster, 1..=4, &3.into());
     let faulty: Vec<Value> = (1..=4).map(|node| members(&cluster, node)["f"].clone()).collect();
@@ -377,6 +388,7 @@ fn full_tier_verified_answers_and_fast_reads_follow_a_change_of_f() {
     load.finish(&cluster);
 }
 
+/// A *wide* id is one above 63. Node 67 has position 4, so it can join only after node 4 has left.
 #[test]
 fn a_node_with_a_wide_id_takes_the_position_of_a_former_member() {
     let mut cluster = Cluster::start_pbft("wide-ids", 4);

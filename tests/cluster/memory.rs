@@ -1,4 +1,5 @@
-//! The memory that clients can make a node use.
+//! Tests that clients cannot make a node use unbounded memory, and that the memory of deleted keys returns to
+//! the operating system.
 
 use super::harness::{Client, Cluster, Reply, await_true};
 
@@ -27,7 +28,7 @@ fn pipelines_of_long_replies_take_bounded_memory_and_are_answered_whole() {
     ask_for_long_replies(Cluster::init("long-replies", 3));
 }
 
-/// Replies are held back until other nodes have confirmed them.
+/// With `group.verify`, replies are held back until other nodes have confirmed them.
 #[test]
 fn full_tier_long_verified_replies_take_bounded_memory_under_pbft() {
     let cluster = Cluster::init_pbft("long-verified", 4, 0);
@@ -83,6 +84,8 @@ fn the_memory_of_small_values_returns_too() {
     fill_and_delete("returned-small", 100_000);
 }
 
+/// Writes 90 MB in `count` values and deletes all but about 60. At least half of the added resident memory
+/// must be released.
 fn fill_and_delete(name: &str, count: usize) {
     let cluster = Cluster::init(name, 1).with_long_timeouts();
     cluster.set(1, "raft", "tail_bytes", "1MiB");
@@ -108,7 +111,8 @@ fn fill_and_delete(name: &str, count: usize) {
     }
 }
 
-/// Writes `count` GETs of 300-byte values before it reads anything, as redis-py's pipeline does, and returns the replies.
+/// Sends `count` GETs of 300-byte values before it reads anything, as redis-py's pipeline does, and returns
+/// the replies.
 fn pipeline_before_reading(cluster: &Cluster, count: usize) -> Vec<Reply> {
     let (mut client, key) = (cluster.client(1), "k".repeat(200));
     assert_eq!(client.call(["SET", &key, &"v".repeat(300)]), Reply::ok());

@@ -1,4 +1,5 @@
-//! The metrics of a node under load: every stage of a write is timed, and the text is valid for Prometheus.
+//! Tests a node's `/metrics`: every stage of a write is timed, the text is valid for Prometheus, and fault
+//! counters start at zero. Also tests `inspect log`.
 
 mod browser;
 mod console;
@@ -133,6 +134,7 @@ fn every_stage_of_a_write_is_timed_and_prometheus_can_read_it() {
     load.finish(&cluster);
 }
 
+/// Tests `assert_is_prometheus` itself: it must reject each of these malformed texts.
 #[test]
 fn text_that_prometheus_refuses_is_noticed() {
     let good = "# HELP a b\n# TYPE a counter\na{x=\"1\"} 2\na{x=\"2\"} 2\n";

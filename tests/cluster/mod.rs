@@ -1,4 +1,6 @@
-//! Real processes: clusters of `quorate start` on loopback, with faults that only an operating system can make.
+//! End-to-end tests on clusters of real `quorate start` processes on loopback, with faults that only an
+//! operating system can cause. `harness` starts and queries a cluster, and `load` runs clients whose history
+//! is checked for linearizability.
 
 mod absences;
 mod adapt;

@@ -8,8 +8,11 @@ use quorate_learn::aggregate::{Method, Rule, aggregate};
 use quorate_learn::encoding::bytes_of;
 
 const WORKERS: usize = 7;
+/// The aggregation that the tests' models use: nearest-neighbour mixing (NNM) and then a trimmed mean,
+/// tolerating two faulty workers.
 const NNM_TRIMMED_MEAN: Method = Method { rule: Rule::TrimmedMean, faulty: 2, nnm: true, clip: None };
 
+/// Sends a command, with `vector` as its last argument if there is one.
 fn send(client: &mut Client, line: &str, vector: Option<&[f32]>) {
     let argv: Vec<&[u8]> = line.split(' ').map(str::as_bytes).chain(vector.map(bytes_of)).collect();
     client.send(&argv).expect("the node runs");
@@ -24,6 +27,7 @@ fn call(client: &mut Client, line: &str, vector: Option<&[f32]>) -> Reply {
     await_some(attempt, || format!("a result of {line}"))
 }
 
+/// Creates the model `m`, unless it exists.
 fn create(client: &mut Client, dimension: usize, options: &str) {
     let line = format!(
         "MODEL.CREATE m DIM {dimension} WORKERS {WORKERS} FAULTY 2 RULE trimmed-mean NNM LR 0.5 {options}"
@@ -53,7 +57,8 @@ fn gradients(parameters: &[f32], round: u64) -> Vec<Vec<f32>> {
         .collect()
 }
 
-/// Applies the aggregate of these vectors to the parameters, and returns it.
+/// Computes the expected result of a round: applies the aggregate of these vectors to the parameters, and
+/// returns that aggregate.
 fn descend(parameters: &mut [f32], vectors: &[Vec<f32>]) -> Vec<f32> {
     let inputs: Vec<&[f32]> = vectors.iter().map(Vec::as_slice).collect();
     let step = aggregate(NNM_TRIMMED_MEAN, &inputs, None).expect("valid vectors").vector;
@@ -90,14 +95,16 @@ fn await_equal_digests(cluster: &Cluster) {
     }
 }
 
-/// The last node misses rounds and needs a snapshot, which `force_snapshot` brings about. All others are killed in the middle of a round.
+/// Trains a model with two malicious workers, and checks that it converges and is equal on all nodes. The
+/// last node misses rounds and needs a snapshot, which `force_snapshot` makes the others take. They are then
+/// killed in the middle of a round.
 fn converges_despite_attackers_and_crashes(cluster: Cluster, force_snapshot: fn(&Cluster)) {
     const ROUNDS: u64 = 10;
     let behind = cluster.nodes.len();
     cluster.set_all("raft", "snapshot_threshold", 20);
     cluster.set_all("raft", "snapshot_keep", 0);
     cluster.set_all("store", "compare_interval", "1s");
-    // A vector has two chunks.
+    // A vector of this length is stored in two chunks.
     let (mut cluster, mut parameters) = (cluster.with_long_timeouts().serving(), vec![0.0; 17_000]);
     create(&mut cluster.client(1), parameters.len(), "");
     run_round(&cluster, 0, &mut parameters);
@@ -159,7 +166,8 @@ fn pbft_aggregates_a_million_values() {
     aggregates_a_million_values(Cluster::init_pbft("model-large-pbft", 4, 0));
 }
 
-/// Nothing else writes, so the group has to advance the log's time by itself.
+/// Checks that a round with a deadline closes without two of its workers, but not with fewer than five
+/// pushes. Nothing else writes, so the group has to advance the log's time by itself.
 fn a_deadline_closes_a_round(cluster: &Cluster) {
     let (mut client, mut parameters) = (cluster.client(2), vec![0.0; 10]);
     create(&mut client, 10, "DEADLINE 300");
@@ -188,8 +196,8 @@ fn a_deadline_closes_a_round_on_pbft() {
 #[test]
 fn each_native_client_is_one_worker_and_can_block() {
     let cluster = Cluster::init_pbft("model-native", 4, 2).with_long_timeouts().serving();
-    let outsides = [64, 65].map(|id| cluster.start_client(id));
-    let [mut first, mut second] = [outsides[0].client(), outsides[1].client()];
+    let native_clients = [64, 65].map(|id| cluster.start_client(id));
+    let [mut first, mut second] = [native_clients[0].client(), native_clients[1].client()];
     call(&mut first, "MODEL.CREATE m DIM 1 WORKERS 2 FAULTY 0 RULE mean", None);
     push(&mut first, 0, 0, &[1.0]);
     assert!(call(&mut first, "MODEL.PUSH m 0 1", Some(&[9.0])).is_error("NOPERM"));

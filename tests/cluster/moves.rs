@@ -1,4 +1,8 @@
-//! Moving groups between nodes with `ctl members`, on running clusters with several classes, partitions and shards.
+//! Tests *moves*: `ctl members` changes which nodes hold the replicas of a class, on running clusters with
+//! several classes, partitions and shards. During a move, `moving_to` lists a group's future members.
+//!
+//! `Load` runs clients whose history `load.finish` checks for linearizability. `load.fault(name)` marks the
+//! start of a disruption, and `recovered(n)` waits until `n` later writes are acknowledged.
 
 use super::groups_admin::{ctl, ctl_json, http};
 use super::harness::{Cluster, Reply, await_some, await_true};
@@ -9,7 +13,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 const PREFIXES: &[&str] = &["", "chat:", "few:", "rules:"];
-/// Writes after a change that show that the cluster goes on.
+/// The number of writes after a change that shows that the cluster makes progress.
 const ENOUGH: usize = 100;
 
 /// Runs `ctl` until it is refused for this reason. On a busy machine it can first fail for want of a leader.
@@ -30,7 +34,8 @@ fn groups(cluster: &Cluster, node: usize, class: &str) -> Vec<Value> {
     answer["groups"].as_array().cloned().unwrap_or_default()
 }
 
-/// Waits until a node lists these members for every group of a class, and has a replica exactly if it is one of them.
+/// Waits until a node lists these members for every group of a class, and holds a replica if and only if it
+/// is one of them.
 fn await_members(cluster: &Cluster, node: usize, class: &str, members: &[usize]) {
     let is_moved = |group: &Value| {
         group["members"] == json!(members)
@@ -55,7 +60,8 @@ pub fn interrupt(cluster: &Cluster, args: &str, stage: &str) {
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("quorate runs");
     let mut lines = BufReader::new(child.stderr.take().expect("it is piped")).lines().map_while(Result::ok);
     let said: Vec<String> = lines.by_ref().take_while(|line| !line.starts_with(stage)).collect();
-    // Long enough for the first round, so that some groups have changed and others have not.
+    // Long enough for the command's first round of changes, so that some groups have changed and others have
+    // not.
     std::thread::sleep(std::time::Duration::from_millis(30));
     assert!(child.try_wait().expect("it was started").is_none(), "{args} has ended: {said:?}");
     child.kill().and_then(|()| child.wait()).expect("it is ours");

@@ -1,8 +1,10 @@
-//! Tests `ONCE`, which gives a command a unique name: a retry through any node returns the first result.
+//! Tests `ONCE client-id sequence command`, which gives a command a unique name: a retry through any node
+//! returns the first result, and does not run the command again.
 
 use super::harness::{Cluster, Reply, await_some};
 use std::time::SystemTime;
 
+/// Returns a client id for `ONCE`, which must begin with its creation time in milliseconds.
 fn client_id() -> String {
     format!("{}-test", SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis())
 }
@@ -31,6 +33,8 @@ fn commands_in_flight_when_the_leader_is_killed_run_once_and_a_restarted_node_re
     assert!(restarted.served("ONCE 1-old 1 INCR n").is_error("EXPIRED"));
 }
 
+/// The same named transaction is sent through three nodes. It runs once, and each attempt gets the first
+/// reply, even the one that ends with `DISCARD`.
 #[test]
 fn pbft_replicas_agree_on_the_replies_to_named_transactions() {
     let (cluster, id) = (Cluster::start_pbft("named-pbft", 4), client_id());

@@ -4,14 +4,15 @@
 use super::harness::{Client, Cluster, Reply, Run, await_some};
 use quorate_core::crypto::SecretKey;
 
+/// Starts four PBFT nodes with these `[group]` settings, and with keys for the native clients 64 and 65.
 fn start(name: &str, settings: &[(&str, toml::Value)]) -> Cluster {
     let cluster = Cluster::init_pbft(name, 4, 2);
     settings.iter().for_each(|(key, value)| cluster.set_all("group", key, value.clone()));
     cluster.elected()
 }
 
-/// Sends `goal` increments. A number that is returned twice, or skipped without an unknown outcome, violates
-/// exactly-once execution.
+/// Sends `goal` increments. `last` is the last value that the counter returned. A number that is returned
+/// twice, or skipped without an unknown outcome, violates exactly-once execution.
 fn count_up(client: &mut Client, key: &str, last: &mut i64, goal: i64) {
     let mut unknown = 0;
     for _ in 0..goal {
@@ -20,7 +21,7 @@ fn count_up(client: &mut Client, key: &str, last: &mut i64, goal: i64) {
                 assert!(*last < now && now <= *last + 1 + unknown, "{now} after {last}, {unknown} unknown");
                 (*last, unknown) = (now, 0);
             }
-            // The client could not read the users, so it did not submit the command.
+            // The native client could not read the list of users, so it did not submit the command.
             reply if reply.is_error("CLUSTERDOWN") => {}
             reply => {
                 assert!(reply.is_error("INDETERMINATE"), "{reply:?}");
@@ -35,14 +36,17 @@ fn a_native_client_is_answered_by_f_plus_one_and_outlives_the_primary() {
     outlives_the_primary(start("native", &[]));
 }
 
+/// With `client_auth = "mac"`, the client first authenticates its requests with MACs in place of signatures.
 #[test]
 fn a_native_client_that_signs_nothing_at_first_is_served_as_well() {
     outlives_the_primary(start("native-mac", &[("client_auth", "mac".into())]));
 }
 
+/// Checks that native clients get short and long values, and that their increments count once while the
+/// primary is killed and restarted.
 fn outlives_the_primary(mut cluster: Cluster) {
-    let outside = cluster.start_client(64);
-    let mut client = outside.client();
+    let native_client = cluster.start_client(64);
+    let mut client = native_client.client();
     assert_eq!(client.ask(["SET", "key", "value"]), Reply::ok());
     assert_eq!(client.ask(["GET", "key"]), Reply::bulk("value"));
     let long = "x".repeat(100_000);
@@ -65,7 +69,8 @@ fn outlives_the_primary(mut cluster: Cluster) {
     count_up(&mut client, "count", &mut last, 50);
     let other = cluster.start_client(65);
     assert_eq!(other.client().ask(["GET", "count"]), Reply::bulk(&last.to_string()));
-    // The session table tracks the two clients separately, so neither displaces the other.
+    // The replicas detect duplicate requests for each client separately, so neither client displaces the
+    // other.
     count_up(&mut other.client(), "count", &mut last, 10);
     count_up(&mut client, "count", &mut last, 10);
     drop(other);
@@ -73,6 +78,7 @@ fn outlives_the_primary(mut cluster: Cluster) {
     count_up(&mut other.client(), "count", &mut last, 10);
 }
 
+/// Two processes use the key of one native client. Each new process makes the earlier one exit with an error.
 #[test]
 fn a_client_that_a_second_process_displaces_exits_and_serves_after_a_restart() {
     let mut cluster = start("displaced", &[]);
@@ -94,14 +100,14 @@ fn a_client_reloads_its_password() {
     let cluster = start("client-password", &[]);
     let file = cluster.dir.join("password");
     std::fs::write(&file, "old").unwrap();
-    let outside =
+    let native_client =
         cluster.start_client_with(64, &["--set", &format!("client.password_file={}", file.display())]);
-    let mut kept = outside.client();
+    let mut kept = native_client.client();
     assert_eq!(kept.served("AUTH old"), Reply::ok());
     std::fs::write(&file, "new").unwrap();
-    outside.hang_up();
-    outside.client().ask_until("AUTH new", Reply::is_ok);
-    assert!(outside.client().served("AUTH old").is_error("WRONGPASS"));
+    native_client.hang_up();
+    native_client.client().ask_until("AUTH new", Reply::is_ok);
+    assert!(native_client.client().served("AUTH old").is_error("WRONGPASS"));
     assert_eq!(kept.served("SET key value"), Reply::ok());
 }
 
@@ -119,17 +125,19 @@ fn an_unauthorised_client_is_told_why_it_is_refused() {
     let own = SecretKey::parse(&"5a".repeat(32)).unwrap().public().to_string();
     std::fs::write(&config, text.replace(&known, &own)).unwrap();
     std::fs::copy(&key, cluster.dir.join("client-64.key")).unwrap();
-    let outside = cluster.start_client(64);
-    let refused =
-        || outside.client().command(&["SET", "key", "value"]).ok().filter(|r| r.is_error("CLUSTERDOWN"));
+    let native_client = cluster.start_client(64);
+    let refused = || {
+        native_client.client().command(&["SET", "key", "value"]).ok().filter(|r| r.is_error("CLUSTERDOWN"))
+    };
     await_some(refused, || "nobody hears it".to_string());
 }
 
+/// *Fast reads* bypass the log, and need equal replies from a quorum.
 #[test]
 fn fast_reads_see_what_was_acknowledged_anywhere_and_go_on_without_f_replicas() {
     let mut cluster = start("fast-reads", &[("verify", true.into()), ("fast_reads", true.into())]);
-    let outside = cluster.start_client(64);
-    let (mut native, mut redis) = (outside.client(), cluster.client(2));
+    let native_client = cluster.start_client(64);
+    let (mut native, mut redis) = (native_client.client(), cluster.client(2));
     for round in 0..60 {
         if round == 30 {
             cluster.kill(4);
@@ -142,11 +150,13 @@ fn fast_reads_see_what_was_acknowledged_anywhere_and_go_on_without_f_replicas() 
     }
 }
 
+/// Writes through a native client are refused at `maxmemory`. A rolling restart with a higher limit admits
+/// more of them.
 #[test]
-fn a_native_client_fills_no_node_beyond_maxmemory_and_one_restart_after_another_raises_it() {
+fn maxmemory_limits_a_native_client_and_a_rolling_restart_raises_it() {
     let mut cluster = Cluster::init_pbft("native-memory", 4, 1).with("store", "maxmemory", "1MiB").elected();
-    let (outside, value) = (cluster.start_client(64), "v".repeat(100_000));
-    let mut client = outside.client();
+    let (native_client, value) = (cluster.start_client(64), "v".repeat(100_000));
+    let mut client = native_client.client();
     let write = |client: &mut Client, key: usize| client.ask(["SET", &format!("key:{key}"), &value]);
     (0..10).for_each(|key| assert_eq!(write(&mut client, key), Reply::ok()));
     (10..20).for_each(|key| assert!(write(&mut client, key).is_error("OOM"), "key {key}"));
@@ -158,15 +168,15 @@ fn a_native_client_fills_no_node_beyond_maxmemory_and_one_restart_after_another_
         assert_eq!(redis.ask(["DBSIZE"]), Reply::Integer(11), "beside the harness's own");
         assert!(write(&mut redis, 30).is_error("OOM"), "a node says the same");
     }
-    drop(outside);
+    drop(native_client);
     for node in 1..=4 {
         cluster.stop(node);
         cluster.set(node, "store", "maxmemory", "4MiB");
         cluster.start_node(node);
     }
     cluster.await_all();
-    let outside = cluster.start_client(64);
-    (20..30).for_each(|key| assert_eq!(write(&mut outside.client(), key), Reply::ok()));
+    let native_client = cluster.start_client(64);
+    (20..30).for_each(|key| assert_eq!(write(&mut native_client.client(), key), Reply::ok()));
     // A node that replays its log refuses the same writes that it refused before.
     for node in 1..=4 {
         assert_eq!(cluster.client(node).ask(["DBSIZE"]), Reply::Integer(21));
@@ -177,8 +187,8 @@ fn a_native_client_fills_no_node_beyond_maxmemory_and_one_restart_after_another_
 fn a_native_client_spans_partitions_and_follows_new_and_resized_classes() {
     let flags = ["--clients", "1", "--partitions", "2", "--group", "rules:pbft:rules:"];
     let mut cluster = Cluster::init_flags("native-classes", 4, &flags).serving();
-    let mut outside = cluster.start_client(64);
-    let mut client = outside.client();
+    let mut native_client = cluster.start_client(64);
+    let mut client = native_client.client();
     cluster.ctl_ok("groups create --name late --protocol pbft --prefix late:");
     for line in ["MSET {a} 1 {b} 2", "SET late:a 3", "FT.CREATE rules:index PREFIX 1 rules: SCHEMA t TEXT"] {
         assert_eq!(client.served(line), Reply::ok(), "{line}");
@@ -193,6 +203,6 @@ fn a_native_client_spans_partitions_and_follows_new_and_resized_classes() {
     assert_eq!(client.served("DBSIZE"), cluster.served(1, "DBSIZE"));
     cluster.ctl_ok("members remove-client --id 64");
     assert!(!client.command(&["DEL", "rules:a"]).is_ok_and(|reply| reply.is_served()));
-    assert_eq!(outside.await_exit(), Some(1));
+    assert_eq!(native_client.await_exit(), Some(1));
     assert_eq!(cluster.served(1, "HGET rules:a t"), Reply::bulk("tea"));
 }

@@ -1,4 +1,5 @@
-//! To a plain client the cluster is one server: expiry, `CONFIG SET` and the numbers of subscribers.
+//! Tests that a cluster behaves like one Redis server on all its nodes: keys expire everywhere at once,
+//! `CONFIG SET` applies to all nodes, and `PUBLISH` and `PUBSUB` count the subscribers of all nodes.
 
 use super::harness::{Client, Cluster, Reply, await_true};
 use std::time::Duration;
@@ -9,6 +10,8 @@ fn subscribe(cluster: &Cluster, node: usize, line: &str) -> Client {
     client
 }
 
+/// Writes a key and a hash field that live for 10 ms, and checks that both are gone after 15 ms. Each pair is
+/// a write and its read, with `K` for the key.
 fn no_read_returns_what_has_expired(clients: &mut [Client], prefix: &str) {
     for client in clients {
         for (write, read) in [("SET K v PX 10", "EXISTS K"), ("HSETEX K PX 10 FIELDS 1 f v", "HLEN K")] {
@@ -61,6 +64,8 @@ fn config_set_holds_on_a_node_that_was_down_and_after_a_restart() {
     (1..=3).for_each(|node| check(&cluster, node));
 }
 
+/// Subscribes on nodes 2 and 3, and checks the counts that `client` gets. A paused node's subscribers must
+/// not count.
 fn subscribers_count_on_all_reachable_nodes(cluster: &mut Cluster, mut client: Client) {
     let mut second = subscribe(cluster, 2, "SUBSCRIBE c");
     let _others = [(2, "PSUBSCRIBE c*"), (3, "PSUBSCRIBE c*"), (3, "SSUBSCRIBE s")]
@@ -97,7 +102,7 @@ fn subscribers_count_on_all_reachable_nodes_under_raft() {
 }
 
 #[test]
-fn a_native_client_counts_them_too_under_pbft() {
+fn a_native_client_counts_subscribers_on_all_reachable_nodes_under_pbft() {
     let mut cluster = Cluster::init_pbft("one-count-pbft", 4, 1).serving();
     let native = cluster.start_client(64);
     subscribers_count_on_all_reachable_nodes(&mut cluster, native.client());

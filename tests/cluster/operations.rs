@@ -1,7 +1,9 @@
-//! Every operation on every kind of class, in one cluster with regions, partitions, two shards, TLS and a user.
+//! Runs every administrative operation on every kind of class, in one cluster with regions, partitions, two
+//! shards, TLS and a user.
 //!
-//! The operations run in the order of the table, each on what the earlier ones have left. After each, every class must have the running
-//! nodes as its members, show all earlier writes on each of them and to a native client, and take a new write.
+//! The operations run in the order of `OPERATIONS`, each on the state that the earlier ones have left. After
+//! each, every class must have the running nodes as its members, show all earlier writes on each of them and
+//! to a native client, and accept a new write.
 
 use super::harness::{ClientProcess, Cluster, Reply, Run, await_some, await_true, quorate_in};
 use super::members::lifecycle::move_ports;
@@ -15,6 +17,7 @@ const CLASSES: [&str; 7] = ProtocolKind::NAMES;
 /// A hash tag in each of the two partitions of a class.
 const TAGS: [&str; 2] = ["{a}", "{b}"];
 
+/// An operation that runs once on the whole cluster, or once for each class.
 enum Operation {
     OnCluster(fn(&mut Cluster)),
     /// `run` returns the message of a refusal as its error. It must be refused for exactly the classes in
@@ -75,7 +78,8 @@ fn every_operation_works_on_every_kind_of_class_or_is_refused() {
             }
         }
         await_members(&cluster);
-        // A new cluster has new keys.
+        // A restored or forced cluster has new keys and no charter file, so the native client must be
+        // restarted.
         if !charter.exists() {
             drop(native);
             native = cluster.start_client(64);
@@ -92,7 +96,8 @@ fn start() -> Cluster {
     let cluster = Cluster::init_flags("operations", 4, &flags);
     for node in 1..=4 {
         cluster.edit(node, "cluster", |section| {
-            // The class of a region with one node could not outlive that node.
+            // Drops the regions' own classes. Each region has one node, so its class would not survive that
+            // node's removal.
             let groups = section["groups"].as_array_mut().expect("tables");
             groups.retain(|group| CLASSES.contains(&group["name"].as_str().expect("a name")));
             for group in groups {
@@ -123,6 +128,8 @@ fn write(cluster: &Cluster, field: &str) {
     }
 }
 
+/// Checks that every hash has `fields` fields, one for each `write` so far, on every node and through the
+/// native client.
 fn check(cluster: &Cluster, native: &ClientProcess, fields: i64) {
     let (mut native, expected) = (native.client(), Reply::Integer(fields));
     assert_eq!(native.served("AUTH app secret"), Reply::ok());
@@ -179,7 +186,7 @@ fn remove(cluster: &mut Cluster) {
     assert_eq!(cluster.await_exit(4), Some(0));
 }
 
-/// Node 5 has taken the last writes.
+/// Replaces the running node 5, through which the last writes were sent.
 fn replace_live(cluster: &mut Cluster) {
     start_new(cluster, 6, "r5");
     ctl(cluster, "members replace --id 5 --member node-6.toml");
@@ -192,6 +199,8 @@ fn replace_dead(cluster: &mut Cluster) {
     ctl(cluster, "members replace --id 2 --member node-7.toml");
 }
 
+/// Registers node 8 as a spare, kills node 3, and waits until healing has replaced it. The files in
+/// `presigned` are the nodes' shares of the operator's advance approval of that replacement.
 fn heal(cluster: &mut Cluster) {
     cluster.join_with(8, &["--region", "r3"]);
     cluster.flags[7] = vec!["--standby".into()];
@@ -254,6 +263,7 @@ fn rotate_keys(cluster: &mut Cluster) {
     assert_ne!(key(), before);
 }
 
+/// Moves the newest node to other ports.
 fn readdress(cluster: &mut Cluster) {
     let node = newest(cluster);
     cluster.kill(node);
@@ -274,7 +284,7 @@ fn set_quota(cluster: &Cluster, class: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The classes pass their protocols on in a circle, so the cluster keeps all seven.
+/// Switches a class to the next protocol in `circle`, so the cluster still runs all seven afterwards.
 fn switch(cluster: &Cluster, class: &str) -> Result<(), String> {
     let circle = ["raft", "pbft", "honeybadger", "multi-paxos", "hierarchical", "paxos"];
     let to = circle.into_iter().skip_while(|protocol| *protocol != class).nth(1).unwrap_or(circle[0]);
@@ -289,7 +299,9 @@ fn switch(cluster: &Cluster, class: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Replaces the cluster by the one that `command` makes from the files of the first cluster. Those stay in the subdirectory `old`.
+/// Replaces the cluster by the one that `command` makes from the files of the first cluster. Those stay in
+/// the subdirectory `old`. `cluster.retire` kills the nodes, moves their files away, and returns the flags
+/// that put a new cluster in their place.
 fn recreate(cluster: &mut Cluster, command: &str) {
     let definitions = |cluster: &Cluster| -> Vec<_> {
         groups(cluster)
@@ -315,11 +327,13 @@ fn recreate(cluster: &mut Cluster, command: &str) {
 fn restore(cluster: &mut Cluster) {
     let taken = cluster.ctl_command("backup --to backup -o json").json();
     assert_eq!((&taken["groups"], &taken["unreached"]), (&json!(15), &json!([])));
-    // The forced cluster comes from these nodes too, and must have as many fields as the restored one will.
+    // `force` later rebuilds a cluster from these nodes' files. That cluster lacks the write that follows the
+    // restore, so this write keeps the count of fields right.
     write(cluster, "after-backup");
     recreate(cluster, "restore --from backup");
 }
 
+/// Runs `force-new-cluster` on the files of two of the original cluster's nodes.
 fn force(cluster: &mut Cluster) {
     let log = quorate_in(&cluster.dir, "inspect log old/node-1 --group pbft").succeed();
     assert!(log.contains("(pbft, honeybadger)") && !log.contains("group 1677"), "{log}");

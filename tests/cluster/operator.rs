@@ -1,4 +1,5 @@
-//! An operator's commands on a running cluster: leader transfers, and errors in JSON.
+//! Tests an operator's commands: leader transfers, errors in JSON, and `inspect superblock`. The *superblock*
+//! is the file that holds a data directory's identity, in two copies.
 
 use super::harness::{Cluster, Reply, Run, await_true, quorate};
 use std::process::{Command, Stdio};
@@ -104,8 +105,10 @@ fn programs_are_told_in_json_why_a_command_or_a_node_ended() {
     assert_eq!((code, &said["exit"]), (Some(2), &2.into()), "{said}");
 }
 
+/// With one copy damaged, `inspect superblock` exits with code 7, and the next start rewrites both copies. At
+/// the end, the test also checks that a node logs why it cannot pin its threads to cores that do not exist.
 #[test]
-fn a_damaged_copy_of_the_superblock_is_no_success_and_the_next_start_mends_it() {
+fn a_damaged_copy_of_the_superblock_fails_inspection_and_the_next_start_repairs_it() {
     const COPY_BYTES: usize = 4096;
     let mut cluster = Cluster::init("superblock", 1);
     let file = cluster.data_dir(1).join("superblock");

@@ -9,6 +9,8 @@ use std::process::{Command, Stdio};
 
 const NOBODY: u32 = 65534;
 
+/// Checks that an unpacked package has the systemd units, manual pages, completions and notices. `prefix` is
+/// the path under which it would be installed.
 fn assert_is_complete(installed: &Path, prefix: &str) {
     let unit =
         std::fs::read_to_string(installed.join("lib/systemd/system/quorate@.service")).expect("the unit");

@@ -1,6 +1,8 @@
-//! Network splits under verified load. Each node runs in its own network namespace, and packets between them
-//! are dropped. Clients can always reach every node, so a node that is cut off gets requests that it must not
-//! answer.
+//! Tests network splits while clients record their history, which `load.finish` checks for linearizability.
+//! Each node runs in its own network namespace (`start_apart`). `network.part` drops all packets between two
+//! sets of nodes, and `network.mend` restores all links.
+//!
+//! Clients can always reach every node, so a node that is cut off gets requests that it must not answer.
 
 use super::harness::Cluster;
 use super::load::Load;
@@ -26,8 +28,9 @@ const LEADER_MUTE: (&str, Cut) = ("one way: nobody hears the leader", |network, 
     cluster.others(leader).iter().for_each(|other| network.drop_packets(leader, *other));
 });
 
-/// Applies each split in turn, under load. Each leaves a connected quorum.
-fn endure(network: &Network, cluster: &Cluster, faults: &[(&str, Cut)]) {
+/// Applies each split in turn under load, waits until writes succeed again, and then ends the split. Each
+/// split leaves a connected quorum.
+fn run_splits(network: &Network, cluster: &Cluster, faults: &[(&str, Cut)]) {
     let load = Load::start(cluster);
     load.await_more(ENOUGH);
     for (name, cut) in faults {
@@ -58,7 +61,7 @@ fn network_splits_that_cut_off_the_leader_or_a_minority() {
         LEADER_DEAF,
         LEADER_MUTE,
     ];
-    endure(&network, &cluster, &faults);
+    run_splits(&network, &cluster, &faults);
 }
 
 /// A group of four that tolerates one Byzantine node needs three connected nodes.
@@ -70,7 +73,7 @@ fn network_splits_that_cut_off_a_pbft_primary_or_a_backup() {
         let others = cluster.others(leader);
         network.part(&others[..1], &[leader, others[1], others[2]]);
     });
-    endure(&network, &cluster, &[LEADER_ALONE, backup, LEADER_DEAF, LEADER_MUTE]);
+    run_splits(&network, &cluster, &[LEADER_ALONE, backup, LEADER_DEAF, LEADER_MUTE]);
 }
 
 #[test]

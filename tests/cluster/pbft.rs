@@ -1,4 +1,8 @@
-//! PBFT clusters of real processes under verified load: `f` nodes crash, and then all nodes at once.
+//! Tests that PBFT clusters of real processes survive crashes of `f` nodes and of all nodes, graceful stops,
+//! and short pauses of the primary.
+//!
+//! `Load` runs clients whose history `load.finish` checks for linearizability. `load.fault(name)` marks the
+//! start of a fault, and `recovered(n)` waits until `n` later writes are acknowledged.
 
 use super::harness::Cluster;
 use super::load::Load;
@@ -10,6 +14,7 @@ fn start(name: &str, nodes: usize) -> Cluster {
     started(Cluster::init(name, nodes))
 }
 
+/// Sets the protocol to PBFT, starts all nodes, and waits for a primary.
 fn started(cluster: Cluster) -> Cluster {
     cluster.with("group", "protocol", "pbft").elected()
 }
@@ -18,8 +23,8 @@ fn started(cluster: Cluster) -> Cluster {
 #[test]
 fn four_nodes_survive_crashes_graceful_stops_and_a_crash_of_all() {
     let mut cluster = start("pbft", 4);
-    let (status, standing) = cluster.http_get(1, "/statusz").expect("it lives");
-    assert!(status == 200 && standing.contains("\"protocol\": \"pbft\""), "{standing}");
+    let (status, statusz) = cluster.http_get(1, "/statusz").expect("it lives");
+    assert!(status == 200 && statusz.contains("\"protocol\": \"pbft\""), "{statusz}");
     let load = Load::start(&cluster);
     load.await_more(ENOUGH);
     for _ in 1..=4 {

@@ -1,5 +1,6 @@
-//! Nodes whose roles are spread over several threads. The agents are the same, and only the rings between
-//! them differ.
+//! Tests `placement.cores`, which spreads a node's *roles* (the stages of its pipeline, such as `log`,
+//! `replica` and `store`) over several threads. The setting is a number of threads, `auto`, or a list of
+//! roles for each thread. The node must behave the same with every layout.
 
 use super::harness::{Cluster, Reply, Run, await_true, quorate};
 use super::load::Load;
@@ -7,6 +8,7 @@ use super::load::Load;
 /// The number of writes before a fault, and after it.
 const ENOUGH: usize = 300;
 
+/// Returns the number of threads that run a node's roles.
 pub(super) fn core_threads(cluster: &Cluster, node: usize) -> usize {
     let process = cluster.nodes[node - 1].as_ref().expect("it runs").id();
     let tasks = std::fs::read_dir(format!("/proc/{process}/task")).expect("it runs").flatten();
@@ -14,9 +16,11 @@ pub(super) fn core_threads(cluster: &Cluster, node: usize) -> usize {
     names.filter(|name| name.starts_with("core-")).count()
 }
 
+/// Each case has the protocol, the number of nodes and the value of `placement.cores`.
 #[test]
 fn roles_on_several_threads_stay_linearizable_under_load() {
-    // Signatures are checked on a dedicated core, and the replica shares a core with the peer sockets.
+    // Commas separate the threads. The role `open`, which checks signatures, has its own thread, and the
+    // replica shares one with the peer sockets (`tx` and `rx`).
     let chosen = "log, seal, reply take store, open, tx replica rx";
     for (protocol, nodes, cores) in
         [("raft", 3, "2"), ("raft", 3, "8"), ("pbft", 4, "9"), ("pbft", 4, chosen)]

@@ -1,22 +1,30 @@
-//! `quorate plan`: its reports, its search for a target, and its calibration on real processes.
+//! Tests `quorate plan`, which predicts a cluster's throughput and latency: its reports, its search for
+//! configurations that meet a target, and its calibration on real processes. A prediction's `band` is its
+//! range of uncertainty.
+//!
+//! Each test creates a `Cluster` that it never starts. It provides a directory and reserves a share of the
+//! machine.
 
 use super::harness::{Cluster, quorate};
 use serde_json::Value;
 
 /// The exit code and the JSON of `plan`. A calibration is saved in the cluster's directory.
-fn plan(turn: &Cluster, flags: &str) -> (i32, Value) {
+fn plan(reservation: &Cluster, flags: &str) -> (i32, Value) {
     let mut command = quorate();
-    command.env("XDG_STATE_HOME", &turn.dir).env_remove("QUORATE_CALIBRATION").current_dir(&turn.dir);
+    command
+        .env("XDG_STATE_HOME", &reservation.dir)
+        .env_remove("QUORATE_CALIBRATION")
+        .current_dir(&reservation.dir);
     let out = command.arg("plan").args(flags.split(' ')).args(["-o", "json"]).output().expect("quorate runs");
     let report = serde_json::Deserializer::from_slice(&out.stdout).into_iter().next().and_then(Result::ok);
     (out.status.code().expect("it exits"), report.unwrap_or_default())
 }
 
 #[test]
-fn a_plan_reports_draws_and_searches() {
-    let turn = Cluster::init("plan", 1);
+fn a_plan_predicts_writes_html_and_searches_for_configurations() {
+    let reservation = Cluster::init("plan", 1);
     let far = "--protocol raft --regions 5 --across raft --cores 1 --wan world -c 4";
-    let (code, report) = plan(&turn, &format!("{far} --html page.html"));
+    let (code, report) = plan(&reservation, &format!("{far} --html page.html"));
     assert!(code == 0 && report["nodes"] == 15 && report["bottleneck"] == "latency", "{report}");
     // Each of 64 commands in flight takes a round trip of about 150 ms.
     assert!((350.0..500.0).contains(&report["predicted_per_s"].as_f64().unwrap()), "{report}");
@@ -28,32 +36,33 @@ fn a_plan_reports_draws_and_searches() {
         high / low
     };
     assert!(
-        width(&report) < width(&plan(&turn, "--nodes 3 --partitions 4").1),
+        width(&report) < width(&plan(&reservation, "--nodes 3 --partitions 4").1),
         "a WAN leaves less to the host's speed"
     );
-    let page = std::fs::read_to_string(turn.dir.join("page.html")).unwrap();
+    let page = std::fs::read_to_string(reservation.dir.join("page.html")).unwrap();
     assert!(page.contains("raft, 35 nodes") && page.contains("not measurements"));
 
-    let (code, found) = plan(&turn, "--rate 100 --slo p50=200ms --tolerate-byzantine 1 --wan continent");
+    let (code, found) =
+        plan(&reservation, "--rate 100 --slo p50=200ms --tolerate-byzantine 1 --wan continent");
     let protocols =
         |list: &Value| list.as_array().unwrap().iter().map(|it| it["protocol"].clone()).collect::<Vec<_>>();
     assert!(code == 0 && protocols(&found["configurations"]).contains(&"pbft".into()), "{found}");
     assert_eq!(found["configurations"][0]["nodes"], 4);
-    let (code, found) = plan(&turn, "--rate 100 --slo p50=10ms --protocol raft --wan continent");
+    let (code, found) = plan(&reservation, "--rate 100 --slo p50=10ms --protocol raft --wan continent");
     assert!(code == 7 && protocols(&found["rejected"]) == ["raft"], "{found}");
-    let (code, found) = plan(&turn, "--rate 400000 --slo p999=20ms --protocol raft --cores 1");
+    let (code, found) = plan(&reservation, "--rate 400000 --slo p999=20ms --protocol raft --cores 1");
     assert_eq!(code, 7, "a slower host would fall behind: {found}");
 
     for flags in ["--slo p50=1ms", "--rate 0", "--regions 22 --across raft", "-c 4000000000 -P 4000000000"] {
-        assert_eq!(plan(&turn, flags).0, 2, "{flags}");
+        assert_eq!(plan(&reservation, flags).0, 2, "{flags}");
     }
 }
 
 #[test]
 fn cores_become_the_threads_of_one_partition() {
-    let turn = Cluster::init("plan-threads", 1);
+    let reservation = Cluster::init("plan-threads", 1);
     let [one, four, sharded] = ["--cores 1", "--cores 4", "--cores 4 --shards 2"]
-        .map(|flags| plan(&turn, &format!("--nodes 3 -c 8 -P 512 {flags}")).1);
+        .map(|flags| plan(&reservation, &format!("--nodes 3 -c 8 -P 512 {flags}")).1);
     let layout =
         |report: &Value| ["partitions", "threads_per_shard"].map(|name| report[name].as_u64().unwrap());
     assert_eq!([&one, &four, &sharded].map(layout), [[1, 1], [1, 4], [2, 2]]);
@@ -66,11 +75,11 @@ fn cores_become_the_threads_of_one_partition() {
 
 #[test]
 fn full_tier_calibration_is_saved_and_then_used() {
-    let turn = Cluster::init("plan-calibrate", 5);
-    assert_eq!(plan(&turn, "-c 1 -P 1").1["calibration"], Value::Null);
-    let (code, fitted) = plan(&turn, "calibrate");
+    let reservation = Cluster::init("plan-calibrate", 5);
+    assert_eq!(plan(&reservation, "-c 1 -P 1").1["calibration"], Value::Null);
+    let (code, fitted) = plan(&reservation, "calibrate");
     assert!(code == 0 && fitted["file"].is_string(), "{fitted}");
     let factors = fitted["calibration"]["roles"].as_object().expect("a factor for each role");
     assert!(factors.len() == 9 && factors.values().any(|factor| *factor != 1.0), "{fitted}");
-    assert_eq!(plan(&turn, "-c 1 -P 1").1["calibration"], fitted["file"]);
+    assert_eq!(plan(&reservation, "-c 1 -P 1").1["calibration"], fitted["file"]);
 }

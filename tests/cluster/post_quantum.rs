@@ -1,4 +1,5 @@
-//! Clusters with the post-quantum option, and the renewal of link keys.
+//! Tests clusters with post-quantum keys (`--post-quantum`), and the periodic renewal of the keys that
+//! protect peer links.
 
 use super::groups_admin::ctl_json;
 use super::harness::{Cluster, Reply, Run, await_some, await_true};
@@ -7,7 +8,7 @@ use quorate_core::crypto::SecretKey;
 fn init(name: &str, nodes: usize, flags: &[&str]) -> Cluster {
     let cluster =
         Cluster::init_flags(name, nodes, &[&["--post-quantum"], flags].concat()).with_long_timeouts();
-    // Without optimisation, the signatures of a view change can take longer than the default timeout.
+    // In an unoptimised build, the signatures of a view change can take longer than the default timeout.
     cluster.set_all("group", "request_timeout", "5s");
     cluster
 }
@@ -29,9 +30,14 @@ fn post_quantum_pbft_changes_its_view_and_keys_and_serves_a_native_client() {
     cluster.restart_all();
     write(&cluster, survivor, "after-restart");
     // The client starts from the initial members, so it must verify the certificate of the rotation.
-    let outside = cluster.start_client(64);
-    let read =
-        || outside.client().command(&["GET", "after-view-change"]).ok().filter(|it| *it == Reply::bulk("v"));
+    let native_client = cluster.start_client(64);
+    let read = || {
+        native_client
+            .client()
+            .command(&["GET", "after-view-change"])
+            .ok()
+            .filter(|it| *it == Reply::bulk("v"))
+    };
     await_some(read, || "the native client reads".into());
 }
 

@@ -1,4 +1,8 @@
-//! Paxos, Multi-Paxos and HoneyBadger in real processes. Each scenario is a function of the protocol's name.
+//! Tests Paxos, Multi-Paxos and HoneyBadger on real processes. Each scenario is a function that takes the
+//! protocol's name, and `scenarios!` turns it into one test per protocol.
+//!
+//! `Load` runs clients whose history `load.finish` checks for linearizability. `load.fault(name)` marks the
+//! start of a fault, and `recovered(n)` waits until `n` later writes are acknowledged.
 
 use super::groups_admin::{ctl_json, refused};
 use super::harness::{Cluster, Reply, Run, await_true, quorate, quorate_in};
@@ -102,6 +106,7 @@ fn kills_lose_no_acknowledged_write(protocol: &str) {
     load.finish(&cluster);
 }
 
+/// Makes the nodes take snapshots often and keep few log entries. These `[raft]` settings apply to Paxos too.
 fn with_short_log(cluster: Cluster) -> Cluster {
     cluster.with("raft", "snapshot_threshold", 50).with("raft", "snapshot_keep", 5)
 }
@@ -152,6 +157,8 @@ fn a_member_is_replaced(protocol: &str) {
     load.finish(&cluster);
 }
 
+/// `cluster.retire` kills the nodes, moves their files away, and returns the flags that put the restored
+/// cluster in their place.
 fn a_backup_is_restored(protocol: &str) {
     let scratch = Scratch::new(&format!("backup-{protocol}"));
     let mut cluster = init("backup", protocol, &[]).with_long_timeouts().serving();
@@ -167,12 +174,13 @@ fn a_backup_is_restored(protocol: &str) {
     assert_eq!(cluster.ask(3, "MGET a b"), Reply::bulks(&["1", "3"]));
 }
 
+/// `quorate bench` kills a node during its run, and its recorded history must be linearizable.
 fn a_verified_bench_outlives_a_node(protocol: &str) {
-    // It only reserves a share of the machine.
-    let turn = init("bench", protocol, &[]);
+    // This cluster is never started. It provides a directory and reserves a share of the machine.
+    let reservation = init("bench", protocol, &[]);
     let load =
         "-c 8 -P 4 --keys 500 --reads 20 --warm-up 0 -t 3s --kill-leader-at 500ms --verify --no-results";
-    let report = run(&turn, &format!("bench --protocol {protocol} --nodes {} {load}", size(protocol)));
+    let report = run(&reservation, &format!("bench --protocol {protocol} --nodes {} {load}", size(protocol)));
     assert_eq!((&report["protocol"], &report["verified"]["linearizable"]), (&json!(protocol), &json!(true)));
 }
 
@@ -203,7 +211,8 @@ fn groups_of_all_protocols_share_a_cluster_and_serve_through_other_nodes() {
     load.finish(&cluster);
 }
 
-/// The first thread of each node verifies signatures and runs the threshold cryptography.
+/// With four threads per node, the first verifies signatures and runs the threshold cryptography, which
+/// `tasks_offloaded_total` counts. With `group.verify`, a node confirms each reply with other replicas.
 #[test]
 fn honeybadger_serves_a_native_client_and_verified_replies_without_one_node() {
     let cluster = init("native", "honeybadger", &["--clients", "1"]);
@@ -224,9 +233,9 @@ fn honeybadger_serves_a_native_client_and_verified_replies_without_one_node() {
 
 #[test]
 fn honeybadger_goes_on_in_a_network_that_delays_each_node_in_turn() {
-    let turn = init("delay", "honeybadger", &[]);
+    let reservation = init("delay", "honeybadger", &[]);
     let load = "-c 8 -P 4 --keys 500 --warm-up 0 -t 4s --delay-leader --verify --no-results";
-    let report = run(&turn, &format!("bench --protocol honeybadger --nodes 4 {load}"));
+    let report = run(&reservation, &format!("bench --protocol honeybadger --nodes 4 {load}"));
     assert_eq!(report["verified"]["linearizable"], true);
     assert_eq!(report["fault"], "the network delays each node in turn");
 }

@@ -1,4 +1,7 @@
-//! Quotas of users and groups.
+//! Tests the quotas of users (`ACL SETUSER`) and of classes (`ACL SETGROUP`) on commands per second, bytes
+//! per second, connections and memory.
+//!
+//! `ok` asserts that a command succeeds, and `fails` that its error contains a text.
 
 use super::harness::{Client, Cluster, Reply, await_some};
 use super::users::{call, fails, log_in, ok};
@@ -12,8 +15,9 @@ fn exhaust(client: &mut Client, line: &str) -> String {
     await_some(refusal, || format!("{line:.80} is refused"))
 }
 
+/// A user who exceeds a quota gets an error that names the quota. Other users are not affected.
 #[test]
-fn a_user_over_a_quota_gets_its_name_and_others_go_on() {
+fn an_exceeded_quota_is_named_in_the_error_and_spares_other_users() {
     let cluster = Cluster::init_flags("quotas-user", 1, &["--shards", "2"]).with_long_timeouts().serving();
     let mut admin = cluster.client(1);
     for (user, quota) in
@@ -63,6 +67,8 @@ fn the_memory_quota_follows_the_keys_of_a_user_across_a_restart() {
     ok(app, &format!("SET a:3 {value}"));
 }
 
+/// A client that exhausts the rate of a class can still use other classes. A client that has used less than
+/// its share of that rate is still served.
 #[test]
 fn the_quota_of_a_class_spares_other_classes_and_clients_below_their_share() {
     let cluster = Cluster::init_flags("quotas-group", 1, &["--group", "chat:raft:chat:"])

@@ -1,5 +1,5 @@
-//! Starting a node: a log that is larger than the node may keep in memory, damaged snapshots, clients that
-//! connect early, and a log that was never synced.
+//! Tests the start of a node: with a log that is larger than the node may keep in memory, with damaged
+//! snapshots, with clients that connect while it loads, and with a log that was never synced.
 
 use super::harness::{Client, Cluster, Reply, await_some, await_true};
 use super::memory::peak_data_bytes;
@@ -110,8 +110,10 @@ fn with_snapshot(name: &str) -> (Cluster, PathBuf) {
     (cluster, newest)
 }
 
+/// If no other file holds the snapshot's state, the node exits. Its error names the file, the damaged bytes
+/// and the remedy.
 #[test]
-fn a_damaged_snapshot_is_refused_with_its_place_and_its_cure_where_nothing_else_holds_its_state() {
+fn a_damaged_snapshot_stops_the_start_unless_an_older_one_is_intact() {
     let (mut cluster, snapshot) = with_snapshot("damaged-snapshot");
     let whole = std::fs::read(&snapshot).expect("it is there");
     let mut damaged = whole.clone();
@@ -137,7 +139,8 @@ fn a_damaged_snapshot_is_refused_with_its_place_and_its_cure_where_nothing_else_
     assert!(said.contains(&name(&newer)) && said.contains("no data is lost"), "{said}");
 }
 
-/// Starts the node with a pipe in place of its snapshot, so that the test controls how far the start gets.
+/// Starts the node with a pipe in place of its snapshot, so that it blocks until the test writes to that
+/// pipe. Returns the process, the snapshot's bytes and a connected client.
 fn held_at_its_snapshot(cluster: &Cluster, snapshot: &PathBuf) -> (Process, Vec<u8>, Client) {
     let bytes = super::snapshots::plain(snapshot);
     std::fs::remove_file(snapshot).expect("it is ours");
@@ -181,7 +184,7 @@ fn an_early_client_gets_loading_and_is_served_later_on_the_same_connection() {
 }
 
 #[test]
-fn a_node_that_still_reads_its_log_back_ends_in_order_when_asked() {
+fn a_node_that_is_still_loading_shuts_down_gracefully() {
     let (mut cluster, snapshot) = with_snapshot("early-end");
     let (node, _, mut client) = held_at_its_snapshot(&cluster, &snapshot);
     cluster.nodes[0] = Some(node);
@@ -192,7 +195,7 @@ fn a_node_that_still_reads_its_log_back_ends_in_order_when_asked() {
 
 /// With `durability = "none"`, only a graceful shutdown waits for the log.
 #[test]
-fn a_node_that_syncs_nothing_loses_nothing_when_it_ends_in_order() {
+fn a_node_that_syncs_nothing_loses_nothing_in_a_graceful_shutdown() {
     let mut cluster = Cluster::init("volatile", 1);
     cluster.set(1, "log", "durability", "none");
     for run in 1..=3 {

@@ -1,9 +1,14 @@
-//! Clusters that span regions: confined classes, a witness in a third region, pinned leaders, and slow links between regions only.
+//! Tests clusters that span regions: classes that are *confined* to certain regions, a witness in a third
+//! region, leaders that are kept in one region (`--leader-region`), and a bench that delays only the links
+//! between regions.
+//!
+//! `init --regions` gives each region a class with its name, such as `eu` for the keys `eu:*`.
 
 use super::groups_admin::{ctl_json, http, refused};
 use super::harness::{Cluster, Reply, await_some, await_true};
 use serde_json::json;
 
+/// Waits until `node` reports one of `nodes` as the leader of the class `name`.
 fn await_leader_among(cluster: &Cluster, node: usize, name: &str, nodes: [u64; 2]) {
     let leader = || cluster.group(node, name)["leader"].as_u64().filter(|id| nodes.contains(id));
     await_some(leader, || format!("one of {nodes:?} leads: {}", cluster.group(node, name)));
@@ -62,14 +67,16 @@ fn a_confined_class_takes_only_members_from_its_region() {
     assert_eq!(cluster.group(1, "more")["members"], json!([1, 5]));
 }
 
+/// Writes that stay within a region must be more than twice as fast as writes that are replicated across
+/// regions.
 #[test]
 fn a_bench_slows_only_the_links_between_regions() {
-    let turn = Cluster::init("regions-bench", 4);
+    let reservation = Cluster::init("regions-bench", 4);
     let median_us = |flags: &str| {
         let args = format!(
             "bench --regions 2 --nodes 2 --wan world -c 1 -P 1 -t 1s --warm-up 0s --no-results -o json{flags}"
         );
-        let report = super::bench::bench(&turn, &args);
+        let report = super::bench::bench(&reservation, &args);
         assert_eq!((&report["nodes"], &report["errors"]), (&json!(4), &json!(0)));
         report["latency_us"]["p50"].as_f64().expect("a latency")
     };

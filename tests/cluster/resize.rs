@@ -1,4 +1,8 @@
-//! `ctl groups resize` and `rebalance` on running clusters. `restore` has the resizes that take their keys from a backup.
+//! Tests `ctl groups resize` and `ctl groups rebalance` on running clusters. A resize copies a class's keys
+//! to new groups. The submodule `restore` tests resizes that take their keys from a backup.
+//!
+//! `interrupt` kills a `ctl` command after a given line of its progress. `Load` runs clients whose history
+//! `load.finish` checks for linearizability.
 
 mod restore;
 
@@ -9,9 +13,11 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 use std::time::SystemTime;
 
+/// A script that moves one unit from the first key to the second.
 const TRANSFER: &str = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])";
 
-/// Runs `work` while a client on each of nodes 1 and 2 makes transfers between keys with these prefixes. Each must succeed, once.
+/// Runs `work` while a client on each of nodes 1 and 2 makes transfers between keys with these prefixes. Each
+/// transfer must succeed and take effect exactly once.
 fn beside_transfers(cluster: &Cluster, accounts: [&str; 2], work: impl FnOnce()) {
     let (is_over, done) = (&AtomicBool::new(false), &[0, 0].map(AtomicI64::new));
     std::thread::scope(|scope| {
@@ -36,12 +42,14 @@ fn beside_transfers(cluster: &Cluster, accounts: [&str; 2], work: impl FnOnce())
     });
 }
 
-/// The keys in each replica that a node has of the default class, without group 1.
+/// Returns the number of keys in each of a node's replicas of the default class, without group 1.
 pub fn replicas(cluster: &Cluster, node: usize) -> Vec<u64> {
     let all = cluster.poll(node, "/groups?group=default")["groups"].as_array().cloned().unwrap_or_default();
     all.iter().filter(|group| group["id"] != 1).filter_map(|group| group["keys"].as_u64()).collect()
 }
 
+/// Resizes to five partitions and then to two. No command may fail, and scan cursors, blocked clients, search
+/// indexes, scripts, `ONCE` results and deadlines must all survive.
 #[test]
 fn a_split_and_a_merge_fail_no_command_and_take_everything_along() {
     let mut cluster = Cluster::init_flags("resize", 3, &["--shards", "2", "--tls"]).serving().with_user("~*");

@@ -1,4 +1,9 @@
-//! A data directory that goes back in time, and a log that loses its end.
+//! Tests the detection of *rollbacks*: a node starts from an older copy of its data directory, and has
+//! forgotten votes and writes.
+//!
+//! Each node records its peers' starts and log positions in the file `peers`. That is the *evidence* that
+//! reveals a rollback. A node that is rolled back exits, and writes the file `rolled-back`, which blocks
+//! further starts. The operator accepts the loss by deleting these files.
 
 use super::harness::{Cluster, Reply, await_some, copy_directory};
 use std::path::PathBuf;
@@ -17,8 +22,9 @@ fn write(cluster: &Cluster, node: usize, count: usize) {
     }
 }
 
-/// Starts the node, which must stop with exit code 6 without acknowledging a write. Returns its last line.
-fn is_refused(cluster: &mut Cluster, node: usize) -> String {
+/// Starts the node, which must stop with exit code 6 without acknowledging a write. Returns the last line of
+/// its log.
+fn start_and_expect_refusal(cluster: &mut Cluster, node: usize) -> String {
     cluster.nodes[node - 1] = Some(cluster.spawn_node(node));
     let address = cluster.clients[node - 1].clone();
     let child = cluster.nodes[node - 1].as_mut().expect("it was started");
@@ -53,14 +59,14 @@ fn a_copy_from_before_the_last_start_is_refused(mut cluster: Cluster) {
     others.iter().for_each(|other| _ = cluster.stop(*other));
     others.iter().for_each(|other| cluster.start_node(*other));
     copy_directory(&copy, &cluster.data_dir(node));
-    assert!(is_refused(&mut cluster, node).contains("does not record"));
+    assert!(start_and_expect_refusal(&mut cluster, node).contains("does not record"));
     cluster.await_leader();
 
-    // The refusal needs no peer the second time.
+    // The second time, the file `rolled-back` blocks the start, even though no peer runs.
     others.iter().for_each(|other| _ = cluster.stop(*other));
-    assert!(is_refused(&mut cluster, node).contains("rolled-back"));
+    assert!(start_and_expect_refusal(&mut cluster, node).contains("rolled-back"));
 
-    // Restoring the current directory cures the refusal.
+    // With its current directory back in place, the node starts again.
     copy_directory(&current, &cluster.data_dir(node));
     let cluster = cluster.serving();
     write(&cluster, node, 1);
@@ -78,6 +84,9 @@ fn pbft_refuses_a_copy_from_before_the_last_start_and_the_refusal_survives_resta
     );
 }
 
+/// Node 3 runs once with a clock that is a day ahead, and is then rolled back to before that run. After the
+/// operator has accepted the loss, the node's writes must succeed, although its new start has an earlier time
+/// than the lost one.
 #[test]
 fn a_restored_node_writes_once_the_loss_is_accepted_although_its_lost_start_was_in_the_future() {
     let mut cluster = Cluster::init("future-start", 3).serving();
@@ -99,7 +108,7 @@ fn a_restored_node_writes_once_the_loss_is_accepted_although_its_lost_start_was_
         if is_forgotten {
             forget(&mut cluster);
         }
-        assert!(is_refused(&mut cluster, 3).contains(evidence));
+        assert!(start_and_expect_refusal(&mut cluster, 3).contains(evidence));
         forget(&mut cluster);
         std::fs::remove_file(cluster.data_dir(3).join("rolled-back")).expect("the refusal is a file");
         cluster.start_node(3);
@@ -107,7 +116,7 @@ fn a_restored_node_writes_once_the_loss_is_accepted_although_its_lost_start_was_
     }
 }
 
-/// Whether `node` has recorded a log position of `peer` of at least `position`.
+/// Returns the log position that `node` has recorded for `peer`, if it is at least `position`.
 fn has_seen(cluster: &Cluster, node: usize, peer: usize, position: u64) -> Option<u64> {
     let file = std::fs::read(cluster.data_dir(node).join("peers")).ok()?;
     let at = 32 + 24 * peer + 8;
@@ -126,7 +135,7 @@ fn a_disk_snapshot_of_a_running_node_is_refused_and_the_operator_can_accept_the_
     }
     cluster.kill(4);
     copy_directory(&copy, &cluster.data_dir(4));
-    assert!(is_refused(&mut cluster, 4).contains("durable up to batch"));
+    assert!(start_and_expect_refusal(&mut cluster, 4).contains("durable up to batch"));
 
     (1..=3).for_each(|node| _ = cluster.stop(node));
     (1..=4).for_each(|node| _ = std::fs::remove_file(cluster.data_dir(node).join("peers")));

@@ -60,13 +60,15 @@ static ONLY: Mutex<()> = Mutex::new(());
 
 /// The prefix of the namespaces' names. The process id follows it.
 const SPACE: &str = "quorate-test-";
-/// The chain that drops packets.
+/// The nftables family, table and chain that filter packets, and the verdict of their rules.
 const CHAIN: [&str; 4] = ["inet", "quorate", "input", "drop"];
 
+/// Runs a program, which may fail.
 fn run(program: &str, args: &str) -> Output {
     Command::new(program).args(args.split_whitespace()).output().expect("it is installed")
 }
 
+/// Runs a program, which must succeed.
 fn must(program: &str, args: &str) {
     Command::new(program).args(args.split_whitespace()).succeed();
 }
@@ -95,6 +97,7 @@ impl Network {
         Some(network)
     }
 
+    /// Creates a node's namespace, connects it to the bridge, and gives it an empty packet filter.
     fn add(&self, node: usize) {
         let (space, bridge, outside) = (self.space(node), self.bridge(), self.outside(node));
         must("ip", &format!("netns add {space}"));
@@ -124,6 +127,7 @@ impl Network {
     fn bridge(&self) -> String {
         format!("qb{}", std::process::id())
     }
+    /// The name of the bridge's end of a node's veth pair.
     fn outside(&self, node: usize) -> String {
         format!("qv{}n{node}", std::process::id())
     }

@@ -1,4 +1,5 @@
-//! `quorate ctl keys rotate` with every protocol, while clients expect every command to succeed.
+//! Tests key rotation (`quorate ctl keys rotate`) with every protocol. Clients keep working during a
+//! rotation, and none of their commands may fail.
 
 use super::groups_admin::{ctl, ctl_json, refused};
 use super::harness::{Client, Cluster, Reply, Run, Stop, await_true, has};
@@ -43,7 +44,9 @@ fn listed_keys(cluster: &Cluster, node: usize) -> BTreeSet<String> {
     members.iter().flat_map(|member| [member["key"].to_string(), member["signing_key"].to_string()]).collect()
 }
 
-/// After two rounds, no file has a key of the configuration.
+/// Starts a cluster with the `init` options in `flags`, and rotates the keys of all nodes `rounds` times
+/// under load. Checks that each round replaces every key, and that the new keys survive a restart. After two
+/// rounds, none of the keys in the configuration files is in use any more.
 fn rotate_all(name: &str, nodes: usize, flags: &str, prefixes: &[&str], rounds: usize) {
     let flags: Vec<&str> = flags.split_whitespace().collect();
     let mut cluster = Cluster::init_flags(name, nodes, &flags).alone().serving();
@@ -105,6 +108,8 @@ fn global_era(cluster: &Cluster, node: usize) -> Option<u64> {
     row["era"].as_u64().filter(|_| row["switched"] == true && row["switching_from"].is_null())
 }
 
+/// In a cluster with regions, the class `global` runs the hierarchical protocol. Each rotation of one node's
+/// keys starts a new era of that class (see `global_era`), so rotating all eight nodes leads to era 8.
 #[test]
 fn full_tier_a_hierarchical_class_rotates_every_key_and_no_command_fails() {
     let mut cluster = Cluster::init_flags("rotate-hierarchical", 8, &["--regions", "4"]).alone().serving();
@@ -122,7 +127,8 @@ fn full_tier_a_hierarchical_class_rotates_every_key_and_no_command_fails() {
     let keys: BTreeSet<String> = keys.iter().map(|(_, key)| format!("\"{key}\"")).collect();
     assert!(listed_keys(&cluster, 1).is_superset(&keys) && before.is_disjoint(&keys) && keys.len() == 8);
 
-    // The last region misses an era, and then all nodes restart.
+    // // Nodes 7 and 8, the last region, are down during the next rotation and so miss an era. Then all nodes
+    // restart.
     [7, 8].into_iter().for_each(|node| cluster.kill(node));
     under_load(&cluster, &["global:"], || drop(ctl_json(&cluster, "keys rotate --id 3 --wait 5m")));
     assert_eq!(cluster.ask(3, "SET global:k v"), Reply::ok());
@@ -156,6 +162,8 @@ fn a_revoked_key_loses_its_links_and_is_refused_after_a_restart() {
     assert!(metrics.lines().any(|line| line.starts_with("quorate_peer_links_total") && line.ends_with(" 0")));
 }
 
+/// Node 3 is down while nodes 1 and 2 rotate their keys twice each, and the spare node 4 is not a member yet.
+/// Both must learn the current keys and take part afterwards.
 #[test]
 fn nodes_that_know_only_revoked_keys_are_brought_up_to_date() {
     let mut cluster = Cluster::start("rotate-missed", 3);

@@ -3,23 +3,28 @@
 use super::harness::{Client, Cluster, Reply};
 use std::time::SystemTime;
 
-/// Its writes depend on time, chance and the order of a table, so they show whether replicas run it alike.
+/// A script that appends one chat turn to the JSON document `KEYS[1]`, and returns the number of turns and a
+/// hash of the document. Its writes depend on the time, a random number and the order of a Lua table, so they
+/// show whether all replicas run it identically.
 const TURN: &str = "
     local turn = {at = redis.call('TIME')[2], draw = math.random(1e9), text = ARGV[1]}
     redis.call('JSON.SET', KEYS[1], '$', '{\"turns\":[]}', 'NX')
     local count = redis.call('JSON.ARRAPPEND', KEYS[1], '.turns', cjson.encode(turn))
     return {count, redis.sha1hex(redis.call('JSON.GET', KEYS[1]))}";
-/// It never ends, so the counter shows where each replica has stopped it.
+/// A script that increments `KEYS[1]` forever. The work limit must stop it, and its writes must be undone.
 const RUNAWAY: &str = "while true do redis.call('INCR', KEYS[1]) pcall(string.rep, 'x', 1e6) end";
+/// A script that returns a hash of the JSON document `KEYS[1]`, and the string `KEYS[2]`.
 const READ: &str = "return {redis.sha1hex(redis.call('JSON.GET', KEYS[1])), redis.call('GET', KEYS[2])}";
 
+/// Runs scripts, kills the leader, runs more, and checks that all nodes end with the same documents.
+/// `ONCE id sequence` makes a command safe to retry.
 fn survive_the_leader(mut cluster: Cluster) {
     let id = format!("{}-test", SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis());
     let leader = cluster.await_leader();
     let mut client = cluster.client(leader);
     let sha = client.served(["SCRIPT", "LOAD", TURN]).text();
-    // `{a}` and `{b}` are in different groups. The second turn is too large for one log entry, and makes a
-    // document of many chunks.
+    // // The hash tags `{a}` and `{b}` are in different groups. The second chat turn is too large for one log
+    // entry, and makes a document of many chunks.
     let turn = |client: &mut Client, number: i64, key: &str| {
         let (sequence, text) = (number.to_string(), "x".repeat(if number == 2 { 1_200_000 } else { 9 }));
         let reply = client.served(["ONCE", &id, &sequence, "EVALSHA", &sha, "1", key, &text]);
@@ -43,7 +48,7 @@ fn survive_the_leader(mut cluster: Cluster) {
         "{across:?}"
     );
     assert!(client.served(["EVAL", "return redis.call('GET', '{a}x')", "1", "{b}n"]).is_error("CROSSSLOT"));
-    // EVAL has loaded it into one group only.
+    // // EVAL has loaded `RUNAWAY` into one group only, so SCRIPT EXISTS must not report it.
     let only_in_one = client.served(["EVAL_RO", "return redis.sha1hex(ARGV[1])", "0", RUNAWAY]).text();
     let exists = client.served(["SCRIPT", "EXISTS", &sha, &only_in_one]);
     assert_eq!(exists, Reply::Array(vec![Reply::Integer(1), Reply::Integer(0)]));
@@ -63,6 +68,9 @@ fn survive_the_leader(mut cluster: Cluster) {
     }
 }
 
+/// The work limit must stop a script at the same point on every replica, whether or not the replica has run
+/// that script before. The test finds `most`, the largest number of iterations that the limit allows. A
+/// restarted replica must then agree with the leader for both `most` and `most + 1`.
 #[test]
 fn a_restarted_replica_stops_a_script_where_those_that_have_run_it_do() {
     let script = "local s = tostring({}) .. math.pi math.pi = s
@@ -75,10 +83,11 @@ fn a_restarted_replica_stops_a_script_where_those_that_have_run_it_do() {
     let mut is_stopped = |key: &str, turns: &u32| {
         client.served(["EVAL", script, "1", key, &turns.to_string()]).is_error("ERR the script exceeded")
     };
-    // A call costs at least 100 of the 20,000,000 steps.
+    // // Each `redis.call` costs at least 100 of the 20,000,000 steps that a script may take.
     let most = Vec::from_iter(1..=200_000).partition_point(|turns| !is_stopped("a", turns)) as u32;
     for (key, turns) in [("b", most), ("c", most + 1)] {
-        // After the compaction it replays no run of the script, and so has no interpreter for it.
+        // // After the compaction, the restarted node replays no run of the script, and so has no cached
+        // interpreter for it.
         cluster.ctl_ok("compact");
         cluster.kill(restarted);
         cluster.start_node(restarted);

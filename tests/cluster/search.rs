@@ -4,7 +4,7 @@ use super::harness::{Client, Cluster, Reply, await_true};
 
 const SCHEMA: &str = "SCHEMA parity TAG v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
 
-/// A document's vector is the one byte of its number.
+/// Writes one hash for each number. Its vector has a single byte, which is that number.
 fn write(client: &mut Client, numbers: std::ops::Range<u8>) {
     for number in numbers {
         let (key, parity) = (format!("{{b}}doc:{number}"), (number % 2).to_string());
@@ -13,7 +13,7 @@ fn write(client: &mut Client, numbers: std::ops::Range<u8>) {
     }
 }
 
-/// The query's vector is 126.
+/// Asserts that `numbers` are the two even documents nearest to the vector 126 (`~` in ASCII).
 fn assert_nearest_even(client: &mut Client, numbers: [u8; 2]) {
     let reply =
         client.served("FT.SEARCH {b}idx @parity:{0}=>[KNN\t2\t@v\t$q] NOCONTENT PARAMS 2 q ~ DIALECT 2");
@@ -21,11 +21,14 @@ fn assert_nearest_even(client: &mut Client, numbers: [u8; 2]) {
     assert_eq!(reply, Reply::Array(vec![Reply::Integer(2), first, second]));
 }
 
+/// Creates indexes, kills the leader, and restarts nodes. Every node must then return the same search
+/// results.
 fn survive_the_leader(mut cluster: Cluster) {
     let leader = cluster.await_leader();
     let mut client = cluster.client(leader);
     write(&mut client, 1..11);
-    // `{a}` and `{b}` are in different groups.
+    // // The hash tags `{a}` and `{b}` are in different groups. An index with a hash tag must have a prefix
+    // in its own group.
     for definition in ["{a}idx PREFIX 1 {b}doc:", "{b}idx"] {
         assert!(client.served(format!("FT.CREATE {definition} {SCHEMA}")).is_error("CROSSSLOT"));
     }
@@ -74,9 +77,10 @@ fn an_index_survives_the_pbft_primary() {
     survive_the_leader(Cluster::init_flags("search-pbft", 4, &flags).with_long_timeouts().serving());
 }
 
+/// The number of documents in the test of saved indexes.
 const MEMORIES: usize = 3000;
 
-/// Its 16 values are letters.
+/// Returns the vector of document `number`: 16 pseudo-random bytes, all of them letters.
 fn vector(number: usize) -> String {
     blake3::hash(&number.to_le_bytes()).as_bytes()[..16]
         .iter()
@@ -84,6 +88,7 @@ fn vector(number: usize) -> String {
         .collect()
 }
 
+/// Returns the paths of the node's saved indexes.
 fn files(cluster: &Cluster, node: usize) -> Vec<std::path::PathBuf> {
     let paths = std::fs::read_dir(cluster.data_dir(node).join("indexes"))
         .into_iter()
@@ -93,6 +98,7 @@ fn files(cluster: &Cluster, node: usize) -> Vec<std::path::PathBuf> {
     paths.filter(|path| path.extension().is_some_and(|extension| extension == "index")).collect()
 }
 
+/// Asserts that document `number` is the nearest neighbour of its own vector.
 fn assert_found(client: &mut Client, number: usize) {
     let reply =
         client.served(format!("FT.SEARCH i *=>[KNN\t1\t@v\t$q] RETURN 1 n PARAMS 2 q {}", vector(number)));
@@ -101,12 +107,15 @@ fn assert_found(client: &mut Client, number: usize) {
     assert_eq!(reply, Reply::Array(expected.into()));
 }
 
+/// Returns the number of groups whose query plan uses an HNSW graph.
 fn graphs(client: &mut Client) -> usize {
     let plan = client.served(format!("FT.EXPLAIN i *=>[KNN\t1\t@v\t$q] PARAMS 2 q {}", vector(0))).text();
     assert!(plan.starts_with("KNN 1 @v {\n  <WILDCARD>\n}\nPlan of group 1: "), "{plan}");
     plan.matches(": graph (").count()
 }
 
+/// A document is cold if its values are on disk and not in the cache. A restarted node must load an intact
+/// index file and rebuild a damaged one. A compaction must erase a deleted document's words from the files.
 #[test]
 fn indexes_of_cold_documents_are_saved_loaded_rebuilt_and_erased() {
     let cluster = Cluster::init_flags("search-saved", 3, &["--tls", "--partitions", "2"]);

@@ -5,6 +5,7 @@ use super::load::Load;
 use quorate_replica::status::Facts;
 use std::collections::BTreeSet;
 
+/// The number of further writes that shows that the cluster is making progress.
 const ENOUGH: usize = 200;
 
 /// Four groups on two shards.
@@ -28,7 +29,8 @@ fn await_groups(cluster: &Cluster, node: usize) {
     );
 }
 
-/// Writes one key after another, each over a new connection, so that every shard's front end meets every group.
+/// Writes one key after another, each over a new connection, so that every shard's front end sends commands
+/// to every group.
 fn write(cluster: &Cluster, node: usize, keys: std::ops::Range<usize>) {
     for key in keys {
         let reply = cluster.client(node).command(&["SET", &format!("key-{key}"), "v"]);
@@ -122,6 +124,8 @@ fn a_node_does_not_start_without_the_log_of_a_shard() {
     assert_eq!(cluster.client(1).call(["GET", "key-7"]), Reply::bulk("v"));
 }
 
+/// Node 3 restarts twice without complaint. Then the log of its shard 1 is replaced by an older copy. Its
+/// peers remember how far that log was durable (in their file `peers-1`), so node 3 must refuse to run.
 #[test]
 fn an_older_copy_of_one_shards_log_is_refused_and_a_restart_is_not() {
     let mut cluster = sharded("shards-rollback", 3).with_long_timeouts().serving();

@@ -1,4 +1,5 @@
-//! Five nodes under verified load, with `quorate proxy` shaping the link between each pair.
+//! Tests clusters on slow and faulty networks. `quorate proxy` sits on the link between each pair of nodes,
+//! and delays, stalls, cuts or corrupts the traffic.
 
 use super::harness::{Client, Cluster, Reply};
 use super::load::Load;
@@ -8,19 +9,24 @@ use quorate_bench::wan::{self, Wan};
 /// The number of writes after a fault that shows that the cluster has recovered.
 const ENOUGH: usize = 100;
 
-/// The worst conditions of any link.
+/// The highest latency and jitter that these tests give a link.
 const LATE: &str = "latency=50ms,jitter=50ms";
 
+/// Tells the proxy to apply the conditions `shape` to `links`. `*` means all links, and `3>*` those from node
+/// 3.
 fn set(proxy: &Wan, links: &str, shape: &str) {
     let answer = control::ask(proxy.control(), &format!("set {links} {shape}")).expect("the proxy answers");
     assert!(answer["changed"].as_u64().is_some_and(|count| 0 < count), "{links} {shape}: {answer}");
 }
 
+/// Five nodes must keep accepting writes through four network faults in turn. `load.fault` marks the start of
+/// a fault, `recovered` waits for more writes, and `load.finish` checks the clients' history for
+/// linearizability.
 #[test]
 fn late_stalled_cut_and_flipped_links() {
     let mut cluster = Cluster::init("proxy", 5);
     let proxy = cluster.proxy(&Shape::default());
-    // Sets the timeouts that an operator would choose for those conditions.
+    // // Sets the timeouts that an operator would choose for such latency and jitter.
     for node in 1..=5 {
         for (key, value) in wan::settings(&Shape::parse(LATE).expect("a shape")) {
             cluster.set(node, "raft", key.strip_prefix("raft.").expect("a setting of Raft"), value);
@@ -79,7 +85,7 @@ fn full_tier_a_thousand_in_flight_over_slow_links_keep_their_leader() {
     assert_eq!(leader_and_term(), before, "nobody stood for election");
 }
 
-/// Sends two rounds of pipelined writes. Each round takes such a link eight seconds.
+/// Sends two rounds of pipelined writes. Each round takes eight seconds on a link of 2 MiB/s.
 fn flood(client: &mut Client) {
     const IN_FLIGHT: usize = 1_024;
     let value = "v".repeat(16 << 10);

@@ -35,6 +35,8 @@ fn fill(client: &mut Client) {
     }
 }
 
+/// Starts all nodes with frequent snapshots, and waits for a leader. `interval` says how often replicas
+/// compare their states, and `0s` means never.
 pub fn start(mut cluster: Cluster, interval: &str) -> Cluster {
     (1..=cluster.nodes.len()).for_each(|node| start_node(&mut cluster, node, interval));
     cluster.await_leader();
@@ -52,7 +54,7 @@ fn start_node(cluster: &mut Cluster, node: usize, interval: &str) {
 /// Writes until every running node has taken another snapshot, and changes only one small key.
 pub fn take_snapshots(cluster: &Cluster) {
     let mut client = cluster.client(cluster.await_leader());
-    // The metric of that slot is up to a second old.
+    // // Asks for the leader's applied slot directly, because the metric for it is up to a second old.
     let applied = cluster.json(cluster.await_leader(), "/groups")["groups"][0]["applied"].as_f64();
     let (padding, applied) = ("p".repeat(4 << 10), applied.expect("the leader has a replica"));
     for node in cluster.running() {
@@ -94,7 +96,8 @@ pub(super) fn start_altered(cluster: &mut Cluster, node: usize, text: &[u8]) {
     cluster.start_node(node);
 }
 
-/// Waits for the repair, and checks that it fetched little and gave the right state.
+/// Waits until `node` is repaired. Checks that it fetched only a small part of the state, that key 7 is right
+/// again, and that no other node was found to differ.
 fn await_repair(cluster: &Cluster, node: usize) {
     cluster.await_metric(node, "state_repairs_total", 1.0);
     let (fetched, had) =
@@ -109,7 +112,8 @@ fn await_repair(cluster: &Cluster, node: usize) {
     assert!(cluster.others(node).into_iter().all(|other| !cluster.stderr(other).contains("state_diverged")));
 }
 
-/// Increments a counter at `node` during `meanwhile`. Returns the acknowledged increments and those with an unknown outcome.
+/// Increments a counter through `client` while `meanwhile` runs. Returns the numbers of acknowledged
+/// increments and of increments with an unknown outcome.
 fn under_load(mut client: Client, meanwhile: impl FnOnce()) -> (i64, i64) {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -163,6 +167,7 @@ fn a_chain_of_deltas_is_inspected_loaded_at_a_start_and_sent_to_a_follower() {
     assert!(!cluster.stderr(leader).contains("damaged"), "{}", cluster.stderr(leader));
 }
 
+/// A base is an older snapshot file on which a delta snapshot builds.
 #[test]
 fn a_damaged_base_is_found_and_replaced_while_the_node_runs() {
     let mut cluster = start(Cluster::init("damaged-base", 1), "0s");
@@ -178,6 +183,8 @@ fn a_damaged_base_is_found_and_replaced_while_the_node_runs() {
     assert_eq!(cluster.client(1).ask(["GET", "key:999"]), Reply::bulk(&value(999)));
 }
 
+/// Node 3 installs node 1's altered snapshot, so two of three replicas have the same wrong state. The nodes
+/// must report a dispute, and node 2 must keep its correct state.
 #[test]
 fn a_wrong_snapshot_and_its_copy_do_not_outvote_the_correct_replica() {
     let mut cluster = start(Cluster::init("wrong-copy", 3), "0s");
@@ -218,6 +225,8 @@ fn a_raft_replica_that_differs_is_repaired_while_idle_and_under_load() {
     );
 }
 
+/// With only two replicas running, neither can tell which is wrong, so both only report a dispute. Once node
+/// 3 is back, the altered node 2 is fenced, and a restart must not lift the fence.
 #[test]
 fn a_replica_that_differs_stays_fenced_across_a_restart_and_two_alone_only_alert() {
     let mut cluster = start(Cluster::init("dispute", 3), "1s");
@@ -252,7 +261,7 @@ fn a_replica_that_differs_stays_fenced_across_a_restart_and_two_alone_only_alert
         cluster.configured(2, "force-new-cluster").arg("--dir").arg(cluster.dir.join("new")).printed();
     assert!(said.contains("state of group 1 to be wrong"), "{said}");
 
-    // Without node 3, no comparison could fence it again.
+    // // Node 3 is down, so no new comparison can fence node 2. The fence must come from its own disk.
     cluster.start_node(2);
     for command in ["GET key:7", "GETSET key:7 other"] {
         let reply = cluster.ask_until(2, command, |reply| !reply.is_error("LOADING"));
@@ -295,7 +304,7 @@ fn a_pbft_replica_that_differs_is_repaired() {
     corrupt(&mut cluster, node);
     await_repair(&cluster, node);
     under_load(client, || {
-        // Its snapshot is still the wrong one.
+        // // The node's snapshot is still the altered one, so it needs another repair after a restart.
         cluster.restart(node);
         let reply = cluster.ask_until(node, "GET key:7", |reply| !reply.is_error("LOADING"));
         assert!(reply.is_error("TRYAGAIN") || reply == Reply::bulk(&value(7)), "{reply:?}");

@@ -1,4 +1,5 @@
-//! Data that is larger than the cache.
+//! Tests clusters whose data is larger than the cache. A value is *cold* if it is on disk and not in the
+//! cache.
 
 use super::harness::{Client, Cluster, Reply, await_true, quorate_in};
 use quorate_runtime::io::scratch::Scratch;
@@ -6,11 +7,14 @@ use quorate_runtime::io::scratch::Scratch;
 const CACHE_BYTES: usize = 256 << 10;
 const KEYS: usize = 600;
 
+/// Returns the value of `key` in one round of writes. Key 7 has about 1 MiB, which is more than the cache.
 fn value(key: usize, round: usize) -> String {
     let len = if key == 7 { 1 << 20 } else { 200 + key * 37 % 9000 };
     format!("{key:05}-{round:04}").repeat(len / 10)
 }
 
+/// Sends the commands in pipelines of 20 and returns their replies. Retries each command that got a temporary
+/// error.
 pub fn pipeline(client: &mut Client, commands: impl Iterator<Item = String>) -> Vec<Reply> {
     let commands = Vec::from_iter(commands);
     let ask = |commands: &[String]| {
@@ -24,7 +28,7 @@ pub fn pipeline(client: &mut Client, commands: impl Iterator<Item = String>) -> 
     commands.chunks(20).flat_map(ask).collect()
 }
 
-/// Strings, and a hash that alone is larger than the cache.
+/// Writes the values of `round` under `prefix`: strings, and a hash that alone is larger than the cache.
 pub fn fill(cluster: &Cluster, node: usize, prefix: &str, round: usize) {
     let strings = (0..KEYS).map(|key| format!("SET {prefix}{key} {}", value(key, round)));
     let fields = (8..KEYS / 3).map(|key| format!("HSET {prefix}hash {key} {}", value(key, round + 1)));
@@ -33,6 +37,7 @@ pub fn fill(cluster: &Cluster, node: usize, prefix: &str, round: usize) {
     }
 }
 
+/// Asserts that `node` returns the values that `fill` wrote for this prefix and round.
 pub fn check(cluster: &Cluster, node: usize, prefix: &str, round: usize) {
     let client = &mut cluster.client(node);
     for (key, reply) in pipeline(client, (0..KEYS).map(|key| format!("GET {prefix}{key}"))).iter().enumerate()
@@ -50,6 +55,7 @@ pub fn check(cluster: &Cluster, node: usize, prefix: &str, round: usize) {
     }
 }
 
+/// Starts the nodes with a small cache and frequent snapshots.
 pub fn start(cluster: Cluster) -> Cluster {
     let cluster = cluster.with("store", "cache_bytes", CACHE_BYTES as i64);
     cluster
@@ -59,6 +65,7 @@ pub fn start(cluster: Cluster) -> Cluster {
         .serving()
 }
 
+/// Returns a numeric field of `INFO storage`.
 fn info(cluster: &Cluster, node: usize, name: &str) -> usize {
     let text = cluster.ask(node, "INFO storage").text();
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).expect("a field")
@@ -122,7 +129,7 @@ fn a_replica_fetches_values_from_members_that_joined_while_it_was_down() {
     for _ in 0..100 {
         cluster.served(4, "INCR entries");
     }
-    // The manual's step for a node whose peers have all been replaced.
+    // // Copies the `members` file, as the manual prescribes for a node whose peers have all been replaced.
     std::fs::copy(cluster.data_dir(4).join("members"), cluster.data_dir(3).join("members"))
         .expect("it is ours");
     cluster.start_node(3);
@@ -178,6 +185,8 @@ fn keys_that_outgrow_the_memory_are_refused_until_some_are_deleted() {
     client.ask_until("SET k v", Reply::is_ok);
 }
 
+/// Starts four nodes without a cache, with one class for each of `protocols`. Also returns the key prefix of
+/// every class, including the empty prefix of the default class.
 pub fn with_classes(name: &str, protocols: &[&str], flags: &[&str]) -> (Cluster, Vec<String>) {
     let classes = Vec::from_iter(protocols.iter().map(|it| format!("--group={it}:{it}:{it}:")));
     let flags = Vec::from_iter(classes.iter().map(String::as_str).chain(flags.iter().copied()));
@@ -186,8 +195,9 @@ pub fn with_classes(name: &str, protocols: &[&str], flags: &[&str]) -> (Cluster,
     (cluster, protocols.iter().map(|it| format!("{it}:")).chain([String::new()]).collect())
 }
 
-/// A compaction writes marker batches to the log, and must pace them. The primary gives a node with too many
-/// open batches only one slot at a time, so a flood of markers would delay its clients' writes for seconds.
+/// A compaction writes marker batches, which carry no client commands, to the log, and must pace them. The
+/// primary gives a node with too many open batches only one slot at a time, so a flood of markers would delay
+/// its clients' writes for seconds.
 #[test]
 fn a_write_waits_behind_few_markers_of_a_compaction_under_pbft() {
     let cluster = Cluster::init_pbft("compact-pbft", 4, 0).with("log", "flush_delay", "20ms");

@@ -1,4 +1,5 @@
-//! Blocking pops, consumer groups and subscriptions on real processes: through a leader kill, and across groups and shards.
+//! Tests blocking pops, consumer groups and subscriptions on real processes: while the leader is killed, and
+//! across groups and shards.
 
 use super::harness::{Client, Cluster, Reply, await_true};
 use quorate_consensus::ProtocolKind;
@@ -6,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+/// The number of elements that must be delivered. The producer sends more, and each of those tells one
+/// consumer to stop.
 const ELEMENTS: usize = 10;
 
 /// The strings of a reply, with spaces between them.
@@ -19,7 +22,8 @@ fn number(reply: &Reply) -> usize {
     text.rsplit(' ').next().and_then(|last| last.parse().ok()).unwrap_or_else(|| panic!("{text}"))
 }
 
-/// Takes elements until it gets one of those that mark the end. It stops early if the queue is empty although all are produced.
+/// Repeats the blocking command `line`, and returns the numbers that it took. Stops at a number of at least
+/// `ELEMENTS`, or when the queue is empty although `is_complete` says that the producer has finished.
 fn consume(mut client: Client, line: &str, is_complete: impl Fn() -> bool) -> Vec<usize> {
     let mut taken = Vec::new();
     loop {
@@ -40,6 +44,7 @@ fn subscribe(cluster: &Cluster, node: usize, line: &str) -> Client {
     client
 }
 
+/// Waits until exactly `count` clients are blocked on `node`.
 fn await_blocked(cluster: &Cluster, node: usize, count: usize) {
     let (mut client, line) = (cluster.client(node), format!("blocked_clients:{count}\r"));
     await_true(|| text(&client.served("INFO clients")).contains(&line), || line.clone());

@@ -1,4 +1,5 @@
-//! `ctl groups set-protocol` on running clusters.
+//! Tests switching a class to another consensus protocol (`ctl groups set-protocol`) on running clusters. The
+//! class that switches is named `chat`.
 
 use super::groups_admin::{ctl_json, refused};
 use super::harness::{Cluster, Reply, await_some};
@@ -7,7 +8,7 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-/// Writes after a switch that show that the class goes on.
+/// The number of writes after a switch that shows that the class still works.
 const ENOUGH: usize = 20;
 
 fn groups(cluster: &Cluster, node: usize) -> Vec<Value> {
@@ -51,6 +52,8 @@ fn a_class_goes_through_every_protocol_under_the_load_of_members_and_a_non_membe
     assert_eq!(cluster.ask(5, "GET chat:old"), Reply::bulk("v"));
 }
 
+/// Kills the `ctl` command in the middle of a switch and restarts the nodes, which must finish the switch by
+/// themselves. Node 4 is down during two switches, and must catch up afterwards.
 #[test]
 fn a_switch_completes_without_its_command_and_a_member_that_missed_it_catches_up() {
     let mut cluster = Cluster::init_flags("switch-crash", 4, &["--group", "chat:pbft:chat:"]).serving();

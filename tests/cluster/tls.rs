@@ -1,4 +1,5 @@
-//! TLS on the client and admin ports, its certificates, and unauthenticated connections that stay open.
+//! Tests TLS on the client and admin ports: certificates, tokens, and unauthenticated connections that stay
+//! open.
 
 use super::harness::{Client, Cluster, Reply, Run, await_some, await_true, has, http_get, quorate};
 use quorate_runtime::config::Layers;
@@ -13,24 +14,27 @@ use std::time::Duration;
 
 const WAIT: Duration = Duration::from_secs(60);
 
-/// Whether a command succeeds, and what it prints. It runs in the cluster's directory.
+/// Runs `program` in the cluster's directory. Returns whether it succeeded, and its output.
 fn run(cluster: &Cluster, mut program: Command, args: &str) -> (bool, String) {
     let (code, said) = program.current_dir(&cluster.dir).args(args.split(' ')).printed();
     (code == Some(0), said)
 }
 
+/// Runs `quorate` with `args`, asserts that it succeeds, and returns its output.
 fn ok(cluster: &Cluster, args: &str) -> String {
     let (is_ok, said) = run(cluster, quorate(), args);
     assert!(is_ok, "{args}: {said}");
     said
 }
 
-/// For a command that fails while there is no leader.
+/// Like `ok`, but retries until the command succeeds. Some commands fail while there is no leader.
 fn eventually(cluster: &Cluster, args: &str) -> String {
     let attempt = || run(cluster, quorate(), args);
     await_some(|| Some(attempt()).filter(|(is_ok, _)| *is_ok), || format!("{args}: {}", attempt().1)).1
 }
 
+/// Returns a TLS connector that trusts the cluster's CA. With a `stem`, it presents the client certificate
+/// `{stem}.crt`.
 fn connector(cluster: &Cluster, stem: Option<&str>) -> Connector {
     let identity =
         stem.map(|stem| ["crt", "tls.key"].map(|end| cluster.dir.join(format!("{stem}.{end}"))).into());
@@ -48,19 +52,21 @@ fn open(connector: &Connector, address: &str) -> io::Result<BufReader<impl Read 
     Ok(BufReader::new(connector.connect(address, dial(address))?))
 }
 
-/// The first line of the reply to an inline command.
+/// Sends an inline command, and returns the first line of the reply.
 fn ask(stream: &mut BufReader<impl Read + Write>, command: &str) -> io::Result<String> {
     let mut line = String::new();
     stream.get_mut().write_all(format!("{command}\r\n").as_bytes())?;
     stream.read_line(&mut line).map(|_| line.trim_end().into())
 }
 
+/// Returns an HTTPS client of the node's admin endpoint. `token` names the file with the token to send.
 fn reader(cluster: &Cluster, node: usize, token: Option<&str>) -> quorate_replica::status::Client {
     let token = token.map(|name| Token::read(&cluster.dir.join(name)).unwrap());
     let access = Access { tls: Some(connector(cluster, None)), read_token: None };
     quorate_replica::status::Client::new(&cluster.admins[node - 1], WAIT, token).with_access(access)
 }
 
+/// Starts all nodes, and waits over HTTPS until they are ready.
 fn started(mut cluster: Cluster) -> Cluster {
     (1..=cluster.nodes.len()).for_each(|node| cluster.start_node(node));
     for node in cluster.running() {
@@ -132,7 +138,8 @@ fn every_client_and_tool_works_over_tls_and_none_without() {
 #[test]
 fn beyond_loopback_reads_need_a_token_also_without_tls() {
     let mut cluster = Cluster::init("plaintext-tokens", 2);
-    // This is the loopback address in a form that the node does not take for one.
+    // // `127.1` is the loopback address, but the node does not recognise this spelling, and so treats it as
+    // a public address.
     cluster.set(2, "admin", "listen", cluster.admins[1].replace("127.0.0.1", "127.1"));
     (1..=2).for_each(|node| cluster.start_node(node));
     cluster.await_status(2, "/readyz", 200);
@@ -197,7 +204,7 @@ fn a_client_certificate_logs_in_the_user_with_its_common_name() {
     for command in ["SET b:1 1", "DEL a:1"] {
         assert!(ask(&mut alice, command).unwrap().starts_with("-NOPERM"), "{command}");
     }
-    // The user bob is off, and there is no user carol.
+    // // The user bob is disabled, and there is no user carol.
     for stem in ["user-bob", "user-carol"] {
         let mut stream = connect(Some(stem));
         assert!(ask(&mut stream, "PING").unwrap().starts_with("-NOAUTH"), "{stem}");
@@ -304,6 +311,8 @@ fn only_authenticated_clients_fill_a_plaintext_port() {
     [1, 16].into_iter().for_each(fill_a_plaintext_port);
 }
 
+/// Fills a client port with four unauthenticated connections. Four authenticated clients must displace them,
+/// and only then is a further connection refused.
 fn fill_a_plaintext_port(threads: i64) {
     let mut cluster =
         Cluster::init(&format!("plain-strangers-{threads}"), 1).with("placement", "cores", threads);

@@ -1,11 +1,13 @@
-//! Commands across the partitions of a class, with TLS, a restricted user, two shards and a node that is not a member.
+//! Tests commands that span the partitions of a class. The clusters have TLS, a restricted user and two
+//! shards, and node 4 is not a member of the class.
 
 use super::harness::{Client, Cluster, Reply, await_true};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::SystemTime;
 
-/// One in each partition.
+/// One account key in each partition.
 const ACCOUNTS: [&str; 4] = ["bank:{a}", "bank:{b}", "bank:{c}", "bank:{d}"];
+/// A script that moves one unit from the account `KEYS[1]` to `KEYS[2]`.
 const TRANSFER: &str = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])";
 
 fn start(name: &str, protocol: &str) -> Cluster {
@@ -27,6 +29,9 @@ fn balances(client: &mut Client) -> Vec<i64> {
         .collect()
 }
 
+/// Three clients transfer between partitions through nodes 1, 2 and 4, each of which coordinates its client's
+/// transactions. Node 1 is killed, and its client retries with `ONCE` at node 3. The balances must always sum
+/// to 0, and each transfer must count exactly once.
 #[test]
 fn transfers_take_effect_once_and_whole_while_a_coordinator_dies() {
     let mut cluster = start("transfers", "raft");

@@ -1,10 +1,11 @@
-//! Lists, sets, sorted sets and large hashes through a snapshot transfer and a restart.
+//! Tests that lists, sets, sorted sets and large hashes survive a snapshot transfer and a restart.
 
 use super::harness::{Cluster, Reply};
 use super::snapshots::{start, take_snapshots};
 
 const LEN: usize = 1000;
 
+/// Returns `LEN` copies of `pattern`, separated by spaces, with `#` replaced by 0, 1, 2 and so on.
 fn elements(pattern: &str) -> String {
     (0..LEN).map(|number| pattern.replace('#', &number.to_string())).collect::<Vec<_>>().join(" ")
 }

@@ -1,12 +1,16 @@
-//! The feature level of real clusters. The rolling upgrades need a binary of the last release in `QUORATE_OLD_BINARY`,
-//! which `scripts/check full` builds.
+//! Tests how the feature level of a real cluster rises, and rolling upgrades. The level rises from `MINIMUM`
+//! to `NEWEST` once every member has voted for it. An operator can *excuse* a member that is down, so that
+//! the others stop waiting for its vote.
+//!
+//! The rolling upgrades need a binary of the last release in `QUORATE_OLD_BINARY`, which `scripts/check full`
+//! builds.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use super::load::Load;
 use quorate_core::base::level::{MINIMUM, NEWEST};
 use std::path::PathBuf;
 
-/// Writes after a restart that show that the cluster has recovered.
+/// The number of writes after a restart that shows that the cluster has recovered.
 const ENOUGH: usize = 100;
 
 fn level(cluster: &Cluster, node: usize) -> Option<u64> {
@@ -28,6 +32,8 @@ fn await_newest_level(cluster: &Cluster) {
     }
 }
 
+/// Waits until the node answers reads and writes with `LOADING`, because its feature level is too low to
+/// serve clients.
 fn await_loading(cluster: &Cluster, node: usize) {
     for command in ["GET k", "SET k v"] {
         cluster.ask_until(node, command, |reply| {
@@ -36,6 +42,7 @@ fn await_loading(cluster: &Cluster, node: usize) {
     }
 }
 
+/// Runs `quorate ctl feature-level` with `args`, and returns the exit code and the output.
 fn ctl(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String) {
     cluster.configured(1, "ctl").arg("feature-level").args(args).printed()
 }
@@ -72,6 +79,8 @@ fn pbft_waits_for_a_dead_member_until_it_is_excused() {
     );
 }
 
+/// Starts three of four nodes at level 3 and excuses the fourth. All groups, numbered 1 to `groups`, must
+/// then reach the newest level and keep it across a restart.
 fn all_groups_follow_with_a_node_down(name: &str, flags: &str, groups: u32) {
     let mut cluster = Cluster::init_flags(name, 4, &flags.split_whitespace().collect::<Vec<_>>());
     cluster.set_all("cluster", "initial_level", 3);
@@ -120,7 +129,8 @@ fn a_witness_learns_that_the_level_has_risen() {
     await_some(|| level(&cluster, 3).filter(|level| *level == NEWEST), || "the witness has the level".into());
 }
 
-/// Whether a transaction that a limit stops keeps its first step, which it does below level 6.
+/// Runs a transaction whose second command exceeds a limit, and returns whether the first command's write
+/// remains. It does below feature level 6, which makes transactions all-or-nothing.
 fn keeps_half_a_transaction(cluster: &Cluster, prefix: &str) -> bool {
     let (done, long) = (format!("{prefix}done"), format!("{prefix}long"));
     let mut client = cluster.client(1);
@@ -135,7 +145,9 @@ fn keeps_half_a_transaction(cluster: &Cluster, prefix: &str) -> bool {
     !is_discarded
 }
 
-/// `prefixes` has one prefix of each class.
+/// Upgrades four nodes from the last release, one at a time and under load. The level must rise only after
+/// the last upgrade, and the old binary must then refuse to start. `prefixes` has the key prefix of each
+/// class, and `groups` is the number of groups.
 fn rolls_from_the_last_release(name: &str, flags: &str, prefixes: &'static [&'static str], groups: u32) {
     let Some(old) = std::env::var_os("QUORATE_OLD_BINARY").map(PathBuf::from) else {
         return crate::skip("QUORATE_OLD_BINARY names no binary of release 0.3.0");
@@ -143,7 +155,7 @@ fn rolls_from_the_last_release(name: &str, flags: &str, prefixes: &'static [&'st
     let flags = Vec::from_iter(flags.split(' '));
     let mut cluster =
         Cluster::init_by(&old, name, 4, &flags).with("raft", "snapshot_threshold", 300).serving();
-    // Such a value lies in a file of its own kind.
+    // // A value this long is stored in a separate value file, whose format must survive the upgrade too.
     let long = "v".repeat(1000);
     for prefix in prefixes {
         cluster.ask_until(1, format!("SET {prefix}long {long}"), Reply::is_ok);
@@ -157,7 +169,7 @@ fn rolls_from_the_last_release(name: &str, flags: &str, prefixes: &'static [&'st
         cluster.await_all();
         fault.recovered(ENOUGH);
     };
-    // Before the level rises, a node may go back.
+    // // Before the level rises, a node may return to the old binary. `None` selects the new one.
     restart(&mut cluster, 1, None);
     restart(&mut cluster, 1, Some(&old));
     for node in 1..4 {

@@ -1,4 +1,4 @@
-//! Users and their access rules.
+//! Tests users and their access rules (ACLs).
 
 use super::harness::{Client, Cluster, Reply, await_true};
 use super::root::Network;
@@ -22,7 +22,7 @@ pub fn fails(client: &mut Client, line: &str, error: &str) {
     assert!(reply.is_error_with(error), "{line:.200}: {reply:?}");
 }
 
-/// A connection of a user whose password is `pw`.
+/// Returns a connection that is logged in as `user`, whose password must be `pw`.
 #[track_caller]
 pub fn log_in(cluster: &Cluster, node: usize, user: &str) -> Client {
     let mut client = cluster.client(node);
@@ -30,6 +30,7 @@ pub fn log_in(cluster: &Cluster, node: usize, user: &str) -> Client {
     client
 }
 
+/// Returns all keys that `SCAN` shows to this client, sorted.
 fn scan(client: &mut Client) -> Vec<String> {
     let (mut cursor, mut keys) = ("0".to_string(), Vec::new());
     loop {
@@ -43,6 +44,8 @@ fn scan(client: &mut Client) -> Vec<String> {
     }
 }
 
+/// Commands that are sent to both Quorate and Redis, whose replies must be equal. They are separated by
+/// newlines and by `; `.
 const CONVERSATION: &str = r#"ACL LIST; ACL GETUSER default; ACL WHOAMI; ACL SETUSER a; ACL GETUSER a; AUTH a x; AUTH x
 ACL SETUSER a on >pw ~a:* %R~r:* %W~w:* &c:* +@read -get +config|get +set (~x:* +hset) +@fast +rename +copy +eval
 ACL SETUSER b on nopass allkeys allchannels allcommands -@dangerous +info -client|list +client -get +get -@geo -debug
@@ -59,7 +62,8 @@ EVAL return\sredis.call('get','b') 0; EVAL return\sredis.call('del','a:1') 0; EV
 EVAL return\sredis.call('incr','a:1') 0; MULTI; SET a:2 1; GET b; EXEC; GET a:2; AUTH default x
 ACL SETUSER default >new; PING; RESET; PING; AUTH old; AUTH new; ACL GETUSER default; ACL SETUSER default off; AUTH new"#;
 
-/// Each is tried with every key and every category.
+/// Commands whose `ACL DRYRUN` verdicts are compared with Redis's, for a user with each command category in
+/// turn. `K` stands for each of several keys.
 const PROBES: &str = "GET K; SET K v; STRLEN K; INCR K; APPEND K v; DEL K; RENAME K a:1; COPY K w:1; EXISTS K; LPOP K; LPUSH K v; \
     LMOVE a:1 K LEFT LEFT; HSET K f v; HLEN K; ZADD K 1 m; SINTERSTORE w:1 K; XADD K * f v; XREAD STREAMS K 0; XINFO STREAM K; \
     BLPOP K 0; WATCH K; EVAL s 1 K; EVAL_RO s 1 K; EXPIRE K 1; TTL K; PUBLISH K m; SUBSCRIBE K; PSUBSCRIBE K; KEYS *; DBSIZE; INFO; \
@@ -184,6 +188,8 @@ fn connections_follow_changes_of_their_user_and_no_password_is_recorded() {
     assert!(has("resetkeys") && !has("hunter2"));
 }
 
+/// The default user is disabled while node 3 is down. A node that is catching up or restarting must not serve
+/// an anonymous client in the meantime.
 #[test]
 fn a_node_that_restarts_or_has_missed_a_change_lets_nobody_in() {
     let mut cluster = Cluster::init("users-restart", 3)
@@ -229,6 +235,8 @@ fn a_native_client_applies_the_users_of_its_group_and_cannot_change_them() {
     await_true(|| call(app, "GET a:1").is_error("NOPERM"), || "the change arrives".into());
 }
 
+/// On a port that listens beyond loopback, a default user without a password must not admit anonymous
+/// clients.
 #[test]
 fn a_user_that_loses_its_password_is_closed_to_the_network() {
     let Some(network) = Network::make(1) else { return };

@@ -1,5 +1,5 @@
-//! `group.verify` in real processes: a node passes a reply to its client only after `f + 1` replicas have
-//! sent it.
+//! Tests the setting `group.verify` in real processes: a node passes a reply to its client only after `f + 1`
+//! replicas have sent it.
 
 use super::harness::{Cluster, Reply};
 

@@ -1,12 +1,15 @@
-//! A zero-trust cluster whose node 4 is compromised. The test has that node's files and its client port, and sees what the operator
-//! sends to it. `store::tests::zero_trust` forges the batches that no front end would send.
+//! Tests a zero-trust cluster whose node 4 is compromised. The intruder has that node's files and its client
+//! port, and sees what the operator sends to it. `store::tests::zero_trust` forges the batches that no front
+//! end would send.
 
 use super::harness::{Cluster, Reply, Run, await_true, http_exchange, quorate_in};
 use std::path::PathBuf;
 
+/// The `--group` argument for the protected class: its name, protocol and key prefix.
 const RULES: &str = "rules:pbft:rules:";
 
-/// A directory with only what lies on the host of node 4, and an operator key of the intruder's own.
+/// Creates a directory with only the files of node 4's host, and an operator key that the intruder has made
+/// up.
 fn stolen_files(cluster: &Cluster) -> PathBuf {
     let dir = cluster.dir.join("intruder");
     std::fs::create_dir(&dir).unwrap();
@@ -17,6 +20,7 @@ fn stolen_files(cluster: &Cluster) -> PathBuf {
     dir
 }
 
+/// Sends a POST with a bearer token to the node's admin endpoint, and returns the HTTP status code.
 fn post(cluster: &Cluster, node: usize, path: &str, bearer: &str) -> String {
     let request = format!(
         "POST {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {bearer}\r\nConnection: close\r\n\r\n"
@@ -24,6 +28,8 @@ fn post(cluster: &Cluster, node: usize, path: &str, bearer: &str) -> String {
     http_exchange(&cluster.admins[node - 1], request).unwrap()[9..12].to_string()
 }
 
+/// Acts as the intruder: tries writes at node 4, `ctl` with its files, and its token at node 1. Asserts that
+/// nothing changes, and that the audit trail records the attempts.
 fn attack(cluster: &Cluster) {
     let (outside, mut intruder) = (cluster.start_client(64), cluster.client(4));
     assert_eq!(outside.client().served("SET rules:a true"), Reply::ok());

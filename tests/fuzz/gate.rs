@@ -1,4 +1,5 @@
-//! Runs a target without a fuzzer: its seeds, its stored findings, and seeded mutations.
+//! Runs a fuzz target as an ordinary test, without libFuzzer. The inputs are the target's seeds, the stored
+//! inputs in `findings/` that once made it fail, and reproducible mutations of the seeds.
 
 use super::mutate::Mutator;
 use super::target::Target;
@@ -8,6 +9,8 @@ use std::panic;
 use std::path::Path;
 use std::sync::Once;
 
+/// Runs the target `name` with `rounds` mutated inputs. It must accept all its seeds, and some but not all of
+/// the mutations.
 pub fn run(targets: &[Target], name: &str, rounds: u64) {
     let target = targets.iter().find(|target| target.name == name).unwrap();
     let mutator = Mutator::new(target);
@@ -30,12 +33,14 @@ pub fn run(targets: &[Target], name: &str, rounds: u64) {
         check(target, &input)
     };
     let accepted = (0..rounds).filter(is_accepted).count() as u64;
-    // A handshake authenticates its whole transcript. The other targets must be reached beyond their first checks.
+    // // A handshake authenticates its whole transcript, so it may refuse every mutation. Any other target
+    // must accept some, or the mutations do not get past its first checks.
     let goes_deep = 0 < accepted || name == "handshake";
     assert!(goes_deep && accepted < rounds, "{accepted} of {rounds} inputs of {name} are accepted");
 }
 
-/// Like libFuzzer, it also fails on a panic that the code under test catches.
+/// Runs one input, and returns whether the target accepted it. Like libFuzzer, this also fails on a panic
+/// that the code under test catches.
 fn check(target: &Target, input: &[u8]) -> bool {
     thread_local!(static HAS_PANICKED: Cell<bool> = const { Cell::new(false) });
     static HOOK: Once = Once::new();

@@ -1,12 +1,14 @@
-//! Changes inputs at random: binary ones by bytes, and text by lines, tokens and letters, so that most of it still parses.
+//! Mutates fuzz inputs at random. Binary inputs are changed by bytes. Text is changed by lines, tokens and
+//! letters, so that most of it still parses.
 
 use super::target::Target;
 use quorate_core::base::Prng;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Lengths and counts go wrong at these values.
+/// Boundary values, at which lengths and counts tend to go wrong.
 const EDGES: [u64; 8] = [0, 1, 0x7f, 0xff, 0xffff, 0x7fff_ffff, 0xffff_ffff, u64::MAX];
+/// Boundary values for numbers in text.
 const NUMBERS: &str = "0 1 2 3 -1 -2 -0 127 128 256 1000 65535 65536 2147483647 2147483648 -2147483648 4294967295 4294967296 \
                        9007199254740993 4611686018427387904 9223372036854775 9223372036854775807 -9223372036854775807 \
                        -9223372036854775808 18446744073709551615 18446744073709551616 0.5 3e38 1e308 -1e308 5e-324 1e999 inf -inf nan";
@@ -29,6 +31,7 @@ impl Mutator {
         Mutator { seeds, dictionary: dictionary.into_iter().collect() }
     }
 
+    /// Applies one random edit to `bytes`.
     pub fn mutate(&self, bytes: &mut Vec<u8>, random: &mut Prng) {
         let other = pick(&self.seeds, random);
         let (range, new) = if self.dictionary.is_empty() || bytes.is_empty() {
@@ -39,6 +42,12 @@ impl Mutator {
         bytes.splice(range, new);
     }
 
+    /// Chooses an edit of `text`, and returns the range to replace and its replacement. `other` is a seed to
+    /// copy from.
+    ///
+    /// The edits are, in the order of the match: replace a number with a boundary value, replace a token from
+    /// the dictionary or from the text, insert a phrase, delete a phrase, repeat a phrase (in the backtick
+    /// syntax of the store's targets), insert a line, delete a line, and splice two words.
     fn edit_text(&self, text: &[u8], other: &[u8], random: &mut Prng) -> (Range<usize>, Vec<u8>) {
         let all = tokens(text);
         let (token, line) = (pick(&all, random).clone(), pick(&lines(text), random).clone());
@@ -75,6 +84,8 @@ impl Mutator {
     }
 }
 
+/// Like `edit_text`, for binary input: truncates, deletes a few bytes, inserts bytes of `other`, writes a
+/// boundary value, or flips a bit.
 fn edit_bytes(bytes: &[u8], other: &[u8], random: &mut Prng) -> (Range<usize>, Vec<u8>) {
     let at = below(bytes.len() + 1, random);
     let end = bytes.len().min(at + (1 << random.below(4)));
@@ -95,7 +106,7 @@ fn pick<'a, T>(items: &'a [T], random: &mut Prng) -> &'a T {
     &items[below(items.len(), random)]
 }
 
-/// Words, and single other bytes.
+/// Splits text into words and single other bytes, and returns their ranges.
 fn tokens(text: &[u8]) -> Vec<Range<usize>> {
     let is_letter = |byte: &u8| !byte.is_ascii() || byte.is_ascii_alphanumeric() || *byte == b'_';
     ranges(text.chunk_by(|a, b| is_letter(a) && is_letter(b)))
@@ -113,7 +124,7 @@ fn ranges<'a>(parts: impl Iterator<Item = &'a [u8]>) -> Vec<Range<usize>> {
     parts.scan(0, next).collect()
 }
 
-/// A few adjacent tokens.
+/// Returns the range of up to six adjacent tokens, chosen at random.
 fn phrase(text: &[u8], random: &mut Prng) -> Range<usize> {
     let all = tokens(text);
     let rest = &all[below(all.len(), random)..];

@@ -1,4 +1,6 @@
-//! Single epochs under every strategy of the scheduler and every attack.
+//! Runs single HoneyBadger epochs under every scheduling strategy and every attack. An epoch here is one run
+//! of the protocol, which agrees on a subset of the members' proposals. A `Strategy` is an adversarial order
+//! of message delivery, and an `Attack` is a behaviour of the Byzantine members.
 
 use quorate_consensus::bft::Attack;
 use quorate_consensus::honeybadger::Violation;
@@ -8,6 +10,7 @@ use quorate_core::crypto::threshold::with_stand_in;
 use quorate_sim::asynchronous::{Findings, Strategy, Trial};
 use quorate_sim::violation;
 
+/// Runs a trial with cheap, insecure stand-in cryptography, and panics if it violates a property.
 fn run(trial: Trial, seed: u64) -> Findings {
     violation::catch(|| with_stand_in(|| trial.run(seed)))
         .unwrap_or_else(|found| panic!("{trial:?}, seed {seed}: {found}"))
@@ -45,8 +48,9 @@ fn correct_members_report_what_each_attack_does() {
     assert!(found.contains(&Violation::InvalidShard) && found.contains(&Violation::InvalidEncoding));
 }
 
-/// The deliberate bug (canary) `hb-no-conf` shows that the same schedule never ends without the CONF phase of
-/// binary agreement.
+/// `Strategy::Split` tries to keep one binary agreement from ending. It can do so only until the first round
+/// with a real common coin. The deliberate bug (canary) `hb-no-conf` shows that the same schedule never ends
+/// without the CONF phase of binary agreement.
 #[test]
 fn the_split_attack_reaches_a_real_coin_and_fails_there() {
     for (seed, nodes) in (0..12).zip([4, 4, 7].into_iter().cycle()) {
@@ -55,7 +59,8 @@ fn the_split_attack_reaches_a_real_coin_and_fails_there() {
     }
 }
 
-/// Equal estimates in round 3 are decided in round 3 or 4, and a slow member may begin round 5.
+/// An exclusive bound on the rounds of an agreement. Equal estimates in round 3 are decided in round 3 or 4,
+/// and a slow member may begin round 5.
 const ROUNDS_AFTER_ONE_COIN: u8 = 6;
 
 #[test]
@@ -68,6 +73,7 @@ fn the_scheduler_can_exclude_a_proposer_from_an_epoch() {
     );
 }
 
+/// Unlike the other tests, this one uses real elliptic-curve cryptography.
 #[test]
 fn invalid_shares_and_ciphertexts_are_refused_on_the_real_curve_too() {
     let trial =

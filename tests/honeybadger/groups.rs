@@ -1,4 +1,6 @@
-//! Each attack and each strategy of the scheduler against a simulated group in which nothing else goes wrong.
+//! Runs a simulated HoneyBadger group of four, with no other faults, under each `Attack` by node 4 and each
+//! `Strategy`, which is an adversarial order of message delivery. `outcome.coverage` shows that the attack or
+//! the delay really took place.
 
 use quorate_consensus::bft::Attack;
 use quorate_consensus::honeybadger::attacks::ATTACKS;
@@ -11,7 +13,8 @@ use quorate_sim::{Outcome, Reached, violation};
 const BYZANTINE: NodeId = NodeId(4);
 const SEED: u64 = 3;
 
-/// The outcome before the network heals.
+/// Simulates the group with cheap, insecure stand-in cryptography. Returns the outcome at the end of the
+/// attack, before the network heals.
 fn run(attacks: &[Attack], strategy: Strategy) -> Outcome {
     let outcome = violation::catch(|| with_stand_in(|| run_directed(SEED, attacks, strategy)).besieged);
     outcome.unwrap_or_else(|found| panic!("{attacks:?}, {strategy:?}: {found}"))

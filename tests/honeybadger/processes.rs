@@ -1,12 +1,16 @@
-//! Real nodes of which one is Byzantine: the bench's attacks, and the evidence that an operator sees.
+//! Tests HoneyBadger on real nodes of which one is Byzantine: an attack during `quorate bench`, and the
+//! evidence that an operator sees.
 
 use crate::cluster::harness::{Cluster, Run, await_some, http_get, quorate};
 use crate::cluster::load::Load;
 use serde_json::Value;
 
+/// A shard here is an erasure-coded piece of a proposal. The report's `endured.lies` counts the attacker's
+/// faulty messages.
 #[test]
 fn a_bench_verifies_its_history_while_a_node_sends_bad_shards() {
-    // The bench starts its own nodes; this keeps other cluster tests from running beside them.
+    // // The bench starts its own nodes. This unused cluster only keeps other cluster tests from running
+    // beside them.
     let _turn = Cluster::init("bench-bad-shards", 4);
     let mut command = quorate();
     command.args(["bench", "-o", "json", "--no-results", "--protocol", "honeybadger", "--nodes", "4"]);
@@ -17,6 +21,8 @@ fn a_bench_verifies_its_history_while_a_node_sends_bad_shards() {
     assert!(endured["lies"].as_u64() > Some(0), "{endured}");
 }
 
+/// Node 4 sends invalid decryption shares. Node 1 must count them and store a report. The shares are not
+/// signed, so the report accuses node 4 but proves nothing to a third party (`convicts` is null).
 #[test]
 fn an_invalid_share_is_counted_kept_across_a_restart_and_shown_as_unsigned() {
     let mut cluster = Cluster::init_flags("bad-shares", 4, &["--protocol", "honeybadger"]);

@@ -114,13 +114,15 @@ pub fn explore<M: Model>(model: &M) -> Report {
     report
 }
 
+/// Adds to `reached` the conditions of `Model::SOMETIMES` that hold in `state`.
 fn look<M: Model>(model: &M, state: &M::State, reached: &mut BTreeSet<&'static str>) {
     let is_news = |(name, is_so): &&Property<M>| !reached.contains(name) && is_so(model, state);
     let news: Vec<&'static str> = M::SOMETIMES.iter().filter(is_news).map(|(name, _)| *name).collect();
     reached.extend(news);
 }
 
-/// The actions that lead to a state. They are found by replaying the path.
+/// Returns the actions that lead to the state with the hash `last`. `seen` stores only hashes, so the path is
+/// replayed to find them.
 fn actions_to<M: Model>(model: &M, seen: &HashMap<u64, u64>, last: u64) -> Vec<String> {
     let mut names: Vec<u64> = std::iter::successors(Some(last), |name| seen.get(name).copied()).collect();
     names.reverse();

@@ -22,8 +22,8 @@ impl<M: Debug> Mail<M> {
         Mail { key: hasher.finish(), from, to, message: Arc::new(message) }
     }
 
-    /// Adds this message to those in flight, unless it is there already. A link that already holds `link`
-    /// messages drops its oldest.
+    /// Adds this message to those in flight (`flying`), unless it is there already. `link` is the capacity of
+    /// a link, and a full link drops its oldest message.
     pub fn post(self, flying: &mut Vec<Mail<M>>, link: usize) {
         if flying.iter().any(|other| other.key == self.key) {
             return;

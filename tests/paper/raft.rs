@@ -1,5 +1,11 @@
-//! Statements from Diego Ongaro, "Consensus: Bridging Theory and Practice" (2014), by section. Longer
+//! Tests statements from Diego Ongaro, "Consensus: Bridging Theory and Practice" (2014), by section. Longer
 //! scenarios are in `scenario`.
+//!
+//! The scripts use the language of `quorate_sim::script`, in which nothing happens by itself. `timeout A`
+//! fires node A's next election or heartbeat timer, `durable A` finishes its disk writes, and
+//! `deliver A B [KIND]` delivers its messages to B. `run MS` does all of that automatically for a while, and
+//! `part` splits the network. `expect A KEY VALUE ...` checks A's state, where `last` is its last log index
+//! and `reads` counts its answered reads.
 
 use quorate_consensus::Protocol;
 use quorate_consensus::raft::{Options, Raft, Setup};
@@ -8,12 +14,13 @@ use quorate_sim::Script;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Runs a scenario, and checks its `expect` lines.
+/// Runs a script, checks its `expect` lines, and returns its transcript.
 fn play(text: &str) -> String {
     Script::run(text)
 }
 
-/// Three nodes, node 1 leads term 1, its first entry is committed everywhere.
+/// The opening of a script for three nodes. Afterwards node 1 leads term 1, and all nodes have committed its
+/// first entry.
 const LEADER_1: &str = "\
 timeout 1
 durable 1
@@ -139,7 +146,7 @@ expect 3 role candidate"
 
 #[test]
 fn section_3_8_no_vote_leaves_before_it_is_durable() {
-    // "Each server also persists its current term and vote" before it answers or asks.
+    // // "Each server also persists its current term and vote" before it requests or grants a vote.
     let text = play(
         "nodes 3 pre_vote=0
 timeout 1

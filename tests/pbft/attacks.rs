@@ -1,6 +1,9 @@
-//! Runs each attack in a simulation with few other faults. `sim::check` verifies the safety properties at
-//! every step, and these tests assert the expected outcome of the attack. Slow and unfair primaries are
-//! tested in `primary`, and faulty clients in `clients`.
+//! Runs each attack on PBFT in a simulation with few other faults. `sim::check` verifies the safety
+//! properties at every step, and these tests assert the expected outcome of the attack. Slow and unfair
+//! primaries are tested in `primary`, and faulty clients in `clients`.
+//!
+//! A run has two outcomes: `besieged` is the state when the faults end, and `healed` the state after the
+//! group has recovered. In both, `term` is the view. Node 1 is the first primary.
 
 use super::setting;
 use quorate_core::base::{NodeId, NodeSet};
@@ -21,6 +24,7 @@ fn nodes_of(ids: &[u8]) -> NodeSet {
 /// The attackers, their attacks and the other faults of a run.
 struct Case<'a> {
     nodes: usize,
+    /// The ids of the Byzantine nodes.
     attackers: &'a [u8],
     attacks: &'a [Attack],
     faults: Faults,
@@ -69,7 +73,7 @@ fn among(seeds: u64, attacker: u8, attacks: &[Attack], faults: Faults, events: u
     Case { nodes: 4, attackers: &[attacker], attacks, faults, events }.runs(seeds)
 }
 
-/// Asserts that in some run clients were served before the faults ended.
+/// Asserts that in some run clients were served while the faults lasted.
 fn serve(outcomes: &[AttackOutcome]) {
     assert!(outcomes.iter().any(|outcome| 0 < outcome.besieged.acknowledged), "no client got an answer");
 }
@@ -80,10 +84,12 @@ fn endure(outcomes: &[AttackOutcome]) {
     serve(outcomes);
 }
 
-/// These attacks need a view change or a lagging replica, which runs without faults never have and few others
-/// do.
+/// These attacks need a view change or a lagging replica. Runs without faults never have one, and few runs
+/// with faults do.
 const OCCASIONAL: [Attack; 3] = [Attack::FalseChanges, Attack::OmitsPrepared, Attack::PoisonedState];
 
+/// Runs each attack separately, except those that falsify replies, and asserts that the group keeps serving
+/// clients.
 fn every_attack(nodes: usize, attackers: &[u8], events: u64, seeds: u64) {
     for attack in Attack::ALL.iter().filter(|attack| !attack.falsifies_replies()) {
         let case = Case { nodes, attackers, attacks: &[*attack], faults: Faults::NONE, events };
@@ -133,13 +139,15 @@ fn byzantine_node_is_detected_and_nobody_else_is() {
 
 #[test]
 fn equivocating_primary_loses_its_view() {
-    // Only seeds count in which the primary keeps its view when it behaves correctly.
+    // // Compares with runs in which node 1 behaves correctly: without faults, `PoisonedState` never gets a
+    // chance. Only the seeds in which it keeps its view there count.
     let honest = calm(12, 4, &[1], Attack::PoisonedState);
     let outcomes = calm(12, 4, &[1], Attack::Equivocating);
     let steady = honest.iter().zip(&outcomes).filter(|(honest, _)| honest.besieged.term == 0);
     let outcomes: Vec<AttackOutcome> = steady.map(|(_, outcome)| *outcome).collect();
     endure(&outcomes);
-    // Runs without signed pre-prepares produce no proof.
+    // // Runs without signed pre-prepares produce no proof. In every run with a proof, the view must have
+    // changed.
     let known = outcomes.iter().filter(|outcome| outcome.besieged.proven_faulty == nodes_of(&[1]));
     let lost = known.clone().filter(|outcome| 0 < outcome.besieged.term).count();
     assert!(0 < lost && lost == known.count(), "{outcomes:?}");
@@ -156,7 +164,7 @@ fn primary_that_leaves_some_out_stops_nobody() {
 fn primary_that_omits_a_prepared_certificate_is_not_believed() {
     let faults = Faults::NONE.with(Fault::Split).with(Fault::Delay);
     let outcomes = among(16, 2, &[Attack::OmitsPrepared], faults, 6_000);
-    // This is its only faulty action, and its signed new-view is the proof.
+    // // Omitting the certificate is node 2's only faulty action, and its signed new-view is the proof.
     assert!(
         outcomes.iter().any(|outcome| outcome.healed.proven_faulty == nodes_of(&[2])),
         "no view came to it"
@@ -170,6 +178,8 @@ fn false_checkpoint_is_outvoted() {
     assert!(outcomes.iter().any(|outcome| outcome.healed.accused == nodes_of(&[3])));
 }
 
+/// The attacker serves a false snapshot to a lagging replica. In some runs a replica must detect that and
+/// accuse it, and in some a correct snapshot must be installed.
 #[test]
 fn poisoned_state_transfer_is_not_installed() {
     let faults = Faults::NONE.with(Fault::Split).with(Fault::Crash);

@@ -1,4 +1,10 @@
-//! A replica catches up after it has missed more entries than the others keep in memory.
+//! Tests how a PBFT replica catches up, from the logs or a snapshot of the others, and that serving it costs
+//! them bounded memory and few disk reads.
+//!
+//! Two harnesses run real cores. `Group` (in `clients`) names replicas by id, from 1. Its `cut` is a
+//! disconnected replica, and `reads` counts log reads. `Table` (in `quorate_sim::pbft_cluster`) indexes
+//! replicas from 0: `ask` submits a batch, `run` delivers messages over the links that a filter allows, and
+//! `pass` advances to the next timeout. A *source* is the peer from which a replica fetches a snapshot.
 
 use super::cases;
 use super::clients::{CLIENT, Group, LONG, OTHER, batch, batch_of};
@@ -29,6 +35,8 @@ fn group(message_bytes_max: usize) -> Group {
     Group::with(&options(message_bytes_max))
 }
 
+/// Cuts off replica 4 while the others execute `batches` batches, reconnects it, and asserts that it catches
+/// up without a view change.
 fn catches_up(mut group: Group, batches: u64) -> Group {
     group.cut = Some(NodeId(4));
     (1..=batches).for_each(|sequence| assert_eq!(group.propose(batch(sequence)), None));
@@ -47,6 +55,7 @@ fn values_that_have_left_memory_come_from_the_logs_of_the_others() {
     assert!(0 < group.reads);
 }
 
+/// A message holds ten values, so a log read must fetch several values but not all of them.
 #[test]
 fn as_many_come_at_a_time_as_fit_into_a_message() {
     let group = catches_up(group(80), 100);
@@ -54,7 +63,8 @@ fn as_many_come_at_a_time_as_fit_into_a_message() {
     assert!(group.reads < 100, "{}", group.reads);
 }
 
-/// The source keeps sending, but too slowly. A timeout that only detects silence would never fire.
+/// The source sends a snapshot one byte at a time, and the replica must move on to the next source. A timeout
+/// that only detects silence would never fire.
 #[test]
 fn a_source_that_gives_a_state_byte_by_byte_is_left_for_the_next() {
     let mut table = Table::of(4, &cases::options());
@@ -82,7 +92,8 @@ fn a_source_that_gives_a_state_byte_by_byte_is_left_for_the_next() {
     }
 }
 
-/// Native clients that wait for a quorum of replies may need the reply of the omitted replica.
+/// The primary sends nothing to one backup, which must still execute each batch within 20 ms. Native clients
+/// that wait for a quorum of replies may need that backup's reply.
 #[test]
 fn an_omitted_replica_asks_at_once_for_the_decided_values() {
     let mut table = Table::of(4, &cases::options());
@@ -133,14 +144,16 @@ impl Behind {
             self.replica.hear(self.now, node, sign(&keys(node, 4), checkpoint));
         }
     }
+    /// The source `from` answers a chunk request with `bytes` as its whole snapshot at `slot`. Empty bytes
+    /// mean that it lacks the requested snapshot.
     fn answers(&mut self, (from, slot, round): (NodeId, Slot, u64), bytes: &'static [u8]) {
         let (stamp, offset, total, body) = (Stamp(1), 0, bytes.len() as u64, Body::new(bytes.into()));
         self.replica.hear(self.now, from, Message::Chunk { round, slot, stamp, offset, total, body });
     }
 }
 
-/// It must not switch earlier, or a Byzantine source could restart the transfer whenever the group has a
-/// newer snapshot.
+/// The replica switches to a newer snapshot only after every source has said that it lacks the older one.
+/// Otherwise a Byzantine source could restart the transfer whenever the group has a newer snapshot.
 #[test]
 fn another_state_is_asked_for_when_nobody_has_the_one_that_was_coming() {
     let (mut behind, mut sources) = (Behind::new(), BTreeSet::new());
@@ -152,7 +165,7 @@ fn another_state_is_asked_for_when_nobody_has_the_one_that_was_coming() {
         behind.answers((source, Slot(96), round), b"");
     }
     assert_eq!(behind.asks().1, Slot(96));
-    // The older snapshot, which the snapshot manager was still installing, counts all the same.
+    // // If the snapshot manager finishes installing the older snapshot after all, the replica accepts it.
     let (slot, term, stamp, meta) = (Slot(64), Term(0), Stamp(1), SnapshotMeta::default());
     behind.replica.step(behind.now, Input::Installed { slot, term, stamp, bytes: 1, meta });
     assert_eq!(behind.replica.core.executed(), Slot(64));
@@ -207,14 +220,15 @@ fn large_values_trigger_snapshots_and_a_lagging_replica_gets_one() {
     assert_eq!(asked, Some(newest));
 }
 
-/// Above the newest stable snapshot, a lagging replica can catch up only with these digests, however long the
-/// next snapshot takes.
+/// Replicas must keep the digests of all slots above the newest stable snapshot, however long the next
+/// snapshot takes. A lagging replica cannot catch up without them.
 #[test]
 fn digests_stay_as_long_as_no_snapshot_holds_their_slots() {
     let few = Options { cache_entries_max: 8, ..options(1 << 20) };
     catches_up(Group::with(&few), 300);
 }
 
+/// A replica that has missed only as many values as the caches hold causes no log read.
 #[test]
 fn what_is_in_memory_is_not_read() {
     assert_eq!(catches_up(group(1 << 20), 5).reads, 0);
@@ -228,8 +242,8 @@ fn single_values_are_fetched_without_a_stall() {
     assert_eq!(catches_up(Group::with(&options), 300).reads, 0);
 }
 
-/// For one second, a Byzantine replica reports every few milliseconds that it is behind. Returns the group,
-/// which has counted the log reads that this caused.
+/// For one second, a Byzantine replica reports every 10 ms that it is behind. `stands` gives the slot that it
+/// claims to have executed at each step. Returns the group, which has counted the log reads that this caused.
 fn asked_by_attacker(mut stands: impl FnMut(u64) -> u64) -> Group {
     let mut group = group(1 << 20);
     group.cut = Some(NodeId(4));
@@ -253,6 +267,8 @@ fn repeated_requests_for_the_same_slots_cause_few_log_reads() {
     assert!((2..=200 / 16 + pauses + 1).contains(&rising), "{rising}");
 }
 
+/// Fifty requests for one value get a single answer. A later request is answered again, because the first
+/// answer may have been lost.
 #[test]
 fn a_value_does_not_go_to_one_peer_as_often_as_that_asks_for_it() {
     let mut group = group(1 << 20);
@@ -311,7 +327,8 @@ fn a_view_begins_with_values_that_only_logs_still_have() {
     (2..=4).for_each(|replica| assert_eq!(group.batches(replica), all, "replica {replica}"));
 }
 
-/// Each value is half of the limit on open bytes, which is one client's whole share in a group with `f = 1`.
+/// A primary whose proposals are never decided must stop accepting batches at `open_bytes_max`. Each value is
+/// half of that limit, which is one client's whole share in a group with `f = 1`.
 #[test]
 fn bounded_memory_against_a_primary_that_assigns_without_end() {
     let open_bytes_max = 16;
@@ -355,6 +372,8 @@ fn unconfirmed_decided_values_take_at_most_two_messages_of_memory() {
     assert_eq!(group.batches(1), [(CLIENT, 1)]);
 }
 
+/// With a state of 1 GiB, the intervals between snapshots double. The replicas must keep announcing their
+/// checkpoint for the newest snapshot, so that a lagging replica can trust it.
 #[test]
 fn a_large_state_is_saved_rarely_and_its_snapshot_stays_attested() {
     let options = Options { cache_entries_max: 8, ..cases::options() };

@@ -1,9 +1,16 @@
-//! Short scripted PBFT scenarios on a `Table`, a group of replicas whose messages and time the test controls.
-//! Each checks one rule of the protocol that a classic bug would break. `tests/canaries` switches those bugs
-//! on and runs the scenarios again.
+//! Short scripted PBFT scenarios. Each checks one rule of the protocol that a classic bug would break.
+//! `tests/canaries` switches those bugs on and runs the scenarios again.
 //!
-//! A batch's *origin* is the node or client that submitted it. A *complaint* reports a timeout without
-//! leaving the view. `docs/internals/hazards.md` lists the hazards.
+//! A `Table` is a group of real replicas whose messages and time the test controls. Replicas are indexed from
+//! 0, so index 0 is node 1, the first primary. `ask` submits a batch to some replicas. `run` delivers
+//! messages over the links that a filter allows, and `run_with` can also change or drop each one. `pass` and
+//! `pass_for` advance time. `hear` injects a message, and `agree` asserts that replicas have executed the
+//! same entries.
+//!
+//! A batch's *origin* is the node or client that submitted it, and `last_of(origin)` is the sequence number
+//! of its last executed batch. A *complaint* reports a timeout without leaving the view. An assertion's
+//! message usually describes the bug that would make it fail. `docs/internals/hazards.md` lists the hazards.
+//! TOCS 2002 is Castro and Liskov's journal paper on PBFT.
 
 use quorate_consensus::pbft::Options;
 use quorate_consensus::{FaultKind, Input};
@@ -20,7 +27,7 @@ use std::time::Duration;
 
 const NODES: usize = 4;
 
-/// Small limits and times.
+/// Options with a small window and short timeouts, which most scripted scenarios use.
 pub fn options() -> Options {
     Options {
         window: 16,
@@ -66,7 +73,8 @@ fn pass_with(table: &mut Table, time: Duration, mut read: impl FnMut(usize, Enve
     }
 }
 
-/// Aardvark 4.3: each request has its own timer, which later requests do not reset (hazard B14).
+/// A primary that ignores requests must be replaced, although new requests keep arriving. Each request has
+/// its own timer, which later requests do not reset (Aardvark 4.3; hazard B14).
 #[test]
 pub fn new_requests_do_not_excuse_that_an_old_one_waits() {
     let mut table = table();
@@ -136,7 +144,8 @@ pub fn a_replica_that_times_out_alone_stays_until_another_does() {
 }
 
 /// No backup accepts the primary's pre-prepares, as when its clock is far ahead, and no backup knows that a
-/// request is waiting.
+/// request is waiting. The primary keeps its view after one timeout, because it may itself have been paused,
+/// but must resign later.
 #[test]
 pub fn a_primary_that_times_out_alone_resigns_in_the_end() {
     let mut table = table();
@@ -198,7 +207,8 @@ fn votes(slot: u64) -> Vec<Vote> {
     (0..8).map(|n| Vote { slot: Slot(slot + n), digest: Digest([9; 32]) }).collect()
 }
 
-/// Asserts that these messages of a Byzantine replica do not make the receiver's memory grow.
+/// Asserts that a Byzantine replica's messages do not make the receiver's memory grow. `said` returns the
+/// messages of each of 50 rounds.
 fn leaves_no_trace(said: impl Fn(u64) -> Vec<Message>) {
     let mut table = table();
     order(&mut table, 1);
@@ -304,7 +314,8 @@ fn unsigned(message: Message) -> Message {
     }
 }
 
-/// The prepares that a backup sends when it gets this message from its primary.
+/// Delivers a message from the primary to a backup, and returns the votes in the prepares that the backup
+/// then sends.
 fn prepared_upon(table: &mut Table, message: Message) -> Vec<Vote> {
     let now = table.now;
     table.replicas[1].hear(now, NodeId(1), message);
@@ -403,7 +414,8 @@ fn a_primary_whose_stamps_fall_is_refused_and_replaced() {
     assert!(table.replicas.iter().all(is_monotonic));
 }
 
-/// Under a primary whose timestamps do not advance, nothing would expire.
+/// Under a primary whose timestamps do not advance, nothing would expire. Each case has the index of the
+/// replica whose clock stands still, if any, and the expected final view.
 #[test]
 fn a_primary_whose_stamps_stand_still_is_replaced() {
     for (frozen, view) in [(None, View(0)), (Some(0), View(1))] {
@@ -427,9 +439,9 @@ fn a_primary_whose_stamps_stand_still_is_replaced() {
     }
 }
 
-/// A briefly wrong clock must not cost a correct primary its view. With a slow clock it repeats the previous
-/// timestamp. If all clocks were an hour ahead and are corrected, the log's time stops until they have caught
-/// up.
+/// A briefly wrong clock must not cost a correct primary its view. With a slow clock, the primary repeats the
+/// previous timestamp. If all clocks were an hour ahead and are corrected, the log's time stops until they
+/// have caught up.
 #[test]
 fn a_primary_with_a_slow_clock_keeps_its_view_also_after_clocks_were_put_right() {
     let (mut table, clock) = (table(), 3_700_000);
@@ -452,7 +464,8 @@ fn a_primary_with_a_slow_clock_keeps_its_view_also_after_clocks_were_put_right()
     }
 }
 
-/// A memory limit below the agreed one would block all writes, and a higher one would let memory fill up.
+/// Each entry carries the memory limit, and backups must check it. A limit below the agreed one would block
+/// all writes, and a higher one would let memory fill up.
 #[test]
 fn a_primary_that_names_another_bound_on_memory_is_refused_and_replaced() {
     let mut table = Table::of(NODES, &Options { memory_mib_max: 1, ..options() });

@@ -1,6 +1,10 @@
-//! Clients that authenticate their batches with one MAC per replica (`group.client_auth = "mac"`), and the
-//! attacks that this allows. In the *big MAC* attack, a client's MACs are valid for the primary but not for
-//! the backups.
+//! Tests PBFT with clients that authenticate their batches with one MAC per replica
+//! (`group.client_auth = "mac"`), and the attacks that this allows. In the *big MAC* attack, a client's MACs
+//! are valid for the primary but not for the backups. A client that causes such trouble must sign its batches
+//! from then on.
+//!
+//! The tests use `Group` from `clients`: `run` delivers all messages, and `wait` lets time pass. `batch(n)`
+//! is the client's signed batch with sequence number n.
 
 use super::clients::{CLIENT, Group, LONG, REPLICAS, batch, batch_of, key};
 use quorate_consensus::{FaultKind, Input, RefusalKind, pbft};
@@ -15,6 +19,8 @@ fn group() -> Group {
     Group::with(&pbft::Options { client_macs: true, ..pbft::Options::default() })
 }
 
+/// A batch with neither a signature nor MACs. The primary accepts it from the client's own link, but the
+/// backups cannot verify it.
 fn unsigned(sequence: u64) -> Batch {
     Batch { signature: Signature::NONE, ..batch(sequence) }
 }
@@ -37,6 +43,7 @@ impl Group {
     fn primary(&self) -> u8 {
         (self.view().0 % u64::from(REPLICAS)) as u8 + 1
     }
+    /// The client sends the batch directly to these replicas.
     fn hear(&mut self, replicas: impl IntoIterator<Item = u8>, batch: &Batch) {
         for replica in replicas {
             self.tell(replica, Input::Request { from: batch.origin.node, batch: batch.clone() });
@@ -48,6 +55,7 @@ impl Group {
         self.tell(primary, Input::Propose { batch: batch.clone(), clock: Stamp(1) });
         self.outs[usize::from(primary) - 1].refuse.pop().map(|refusal| refusal.why)
     }
+    /// Asserts that every replica has executed exactly these batches, given as (origin, sequence number).
     fn all_have(&self, batches: &[(NodeId, u64)]) {
         (1..=REPLICAS).for_each(|replica| assert_eq!(self.batches(replica), batches, "replica {replica}"));
     }
@@ -65,7 +73,8 @@ fn a_batch_with_all_macs_is_ordered_although_only_the_primary_gets_it() {
     assert_eq!((group.view(), group.faults.len()), (View(0), 0));
 }
 
-/// The wrong MACs may come from the client, or from a primary that has replaced them.
+/// Backups do not accept a batch with wrong MACs until they get a signed copy. The wrong MACs may come from
+/// the client, or from a primary that has replaced them.
 #[test]
 fn a_batch_with_wrong_macs_waits_until_the_client_signs() {
     let mut group = group();
@@ -93,6 +102,7 @@ fn a_client_that_begins_with_the_last_number_of_all_harms_only_itself() {
     group.all_have(&[(CLIENT, u64::MAX), (NodeId(3), 1)]);
 }
 
+/// Only the primary and node 3 can verify the batch. They are `f + 1` replicas, which convinces the others.
 #[test]
 fn f_plus_one_that_have_it_are_enough_for_the_others() {
     let mut group = group();
@@ -150,6 +160,7 @@ fn a_big_mac_client_costs_one_view_and_must_sign_from_then_on() {
     group.all_have(&[(CLIENT, 2)]);
 }
 
+/// With the deliberate bug `ProposeUnchecked`, the same client causes view changes again and again.
 #[cfg(feature = "canaries")]
 #[test]
 fn without_that_a_big_mac_client_costs_a_view_each_time() {
@@ -172,6 +183,8 @@ fn a_client_whose_macs_delay_others_must_sign_before_a_view_is_lost() {
     assert_eq!((group.view(), group.propose_now(&unsigned(2))), (View(0), Some(RefusalKind::Unsigned)));
 }
 
+/// The primary proposes a batch that the client never sent. No backup may execute it, and the primary must be
+/// replaced.
 #[test]
 fn a_primary_cannot_make_up_what_no_client_said() {
     let mut group = group();
@@ -262,8 +275,9 @@ fn what_some_hear_and_others_do_not_is_executed_by_all_or_by_none() {
     assert!(0 < views, "some of it cost views");
 }
 
-/// A batch with an old sequence number has no effect, and is accepted without a MAC. Its `min_pending`, the
-/// lowest sequence number that the client still awaits, must not stop the replicas from replying.
+/// The primary forges a batch with an old sequence number, which has no effect and is therefore accepted
+/// without a MAC. The batch's `min_pending`, the lowest sequence number that the client still awaits, must
+/// not stop the replicas from replying.
 #[test]
 fn a_primary_cannot_say_for_a_client_that_it_has_its_answer() {
     let mut group = group();

@@ -1,5 +1,4 @@
-//! Attacks of clients on a PBFT group. The group has four real cores, whose messages arrive at once and whose
-//! writes are durable at once.
+//! Tests attacks of clients on a PBFT group, and defines the harness `Group`, which other test files use too.
 //!
 //! A batch's *origin* is the client or node that submitted it, and an origin's *share* is the number of
 //! batches that it may have open. A *big MAC* client tries to disrupt the group with badly authenticated
@@ -24,18 +23,22 @@ pub(super) fn key(node: NodeId) -> SigningKey {
     SigningKey::from_entropy([node.0; 32])
 }
 
+/// A group of real PBFT cores, whose messages arrive at once and whose writes are durable at once. Methods
+/// name replicas by id, from 1. Replica 1 is the first primary.
 pub(super) struct Group {
     now: Instant,
     pub(super) cores: Vec<Pbft>,
     pub(super) outs: Vec<Outbox>,
     executed: Vec<Vec<Entry>>,
-    /// The number of view-changes sent, and the accusations made.
+    /// The number of view-change messages sent.
     changes: usize,
     /// A replica that is cut off in both directions.
     pub(super) cut: Option<NodeId>,
-    /// The entries in each replica's log, and the number of log reads.
+    /// The entries in each replica's log.
     pub(super) values: Vec<BTreeMap<Slot, Entry>>,
+    /// The number of log reads by all replicas.
     pub(super) reads: usize,
+    /// The accusations that any replica has made, each with the accused node.
     pub(super) faults: Vec<(NodeId, FaultKind)>,
 }
 
@@ -73,6 +76,7 @@ impl Group {
         Group { now, cores, outs, executed, changes: 0, cut, values, reads: 0, faults }
     }
 
+    /// Gives one input to a replica. Its messages are delivered at the next `run`.
     pub(super) fn tell(&mut self, replica: u8, input: Input<Message>) {
         let at = usize::from(replica) - 1;
         self.outs[at].enter(GROUP_ONE);
@@ -159,6 +163,7 @@ impl Group {
         }
     }
 
+    /// Returns the batches that a replica has executed, as (origin node, sequence number).
     pub(super) fn batches(&self, replica: u8) -> Vec<(NodeId, u64)> {
         let batches = self.executed[usize::from(replica) - 1].iter().filter(|e| !e.body.is_empty());
         batches.map(|entry| (entry.origin.node, entry.sequence)).collect()
@@ -201,6 +206,7 @@ pub(super) fn batch(sequence: u64) -> Batch {
     batch_of(CLIENT, sequence)
 }
 
+/// Returns a signed batch of this node, with a body of eight bytes.
 pub(super) fn batch_of(node: NodeId, sequence: u64) -> Batch {
     let origin = Origin { node, lane: 0, boot: 1 };
     let body = Body::new(b"commands".to_vec().into());
@@ -209,7 +215,8 @@ pub(super) fn batch_of(node: NodeId, sequence: u64) -> Batch {
     batch
 }
 
-/// The greedy client's batches are valid and signed, so they look like any others.
+/// One client submits 100 batches before another submits one, which must still be ordered early. The greedy
+/// client's batches are valid and signed, so they look like any others.
 #[test]
 fn a_greedy_client_delays_no_other() {
     let mut group = Group::with(&Options::default());
@@ -224,6 +231,7 @@ fn a_greedy_client_delays_no_other() {
     assert!(place <= 16 && ordered.len() == 101, "{place} of {}", ordered.len());
 }
 
+/// Batches that exceed their origin's share must be ordered as soon as there is space, without a timeout.
 /// Otherwise an attacker could end every view by keeping its share at the primary full while it sends more
 /// batches to the backups.
 #[test]
@@ -274,6 +282,8 @@ fn big_mac_client_costs_no_slot_and_no_view() {
     (1..=REPLICAS).for_each(|replica| assert_eq!(group.batches(replica), [(CLIENT, 1)]));
 }
 
+/// After each forged signature the primary ignores the client for twice as long, up to 2 s. `looked_at_ms`
+/// has the times at which it verified a signature, which shows as the refusal `Void`.
 #[test]
 fn a_forging_client_is_ignored_ever_longer_and_served_again_when_it_stops() {
     let mut group = Group::new();

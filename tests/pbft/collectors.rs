@@ -1,6 +1,13 @@
 //! Scripted scenarios of vote collection, in which backups send their votes with MACs to the primary (the
 //! *collector*), and it relays them as certificates. They check the number of messages, and the outcome if
 //! the collector or a voter is Byzantine.
+//!
+//! On the *fast path*, a value that all replicas have accepted is decided without commits, and `fast` returns
+//! each replica's count of such slots. A *stall* ("standstill") is a wait for a timeout.
+//!
+//! The scenarios run on a `Table`, a group of real replicas whose messages and time the test controls.
+//! Replicas are indexed from 0, so index 0 is node 1, the first primary. `ask` submits a batch, `run` and
+//! `run_with` deliver messages, and `pass` and `pass_for` advance time.
 
 use crate::pbft::cases::{everybody, options};
 use crate::pbft::fast::{executed, fast};
@@ -43,8 +50,8 @@ fn order(
     panic!("request {sequence} is not executed by all after {:?}", table.now);
 }
 
-/// "5 n messages": each backup gets a pre-prepare, and in each phase sends a vote and gets a certificate.
-/// Broadcasting would take 2 n^2, less the messages of a node to itself.
+/// A batch costs five messages per backup: it gets a pre-prepare, and in each of two phases sends a vote and
+/// gets a certificate. Broadcasting would take about 2 n^2 messages in all.
 #[test]
 fn a_batch_costs_messages_in_proportion_to_the_replicas() {
     let (mut table, mut said) = (table(), 0);
@@ -55,7 +62,8 @@ fn a_batch_costs_messages_in_proportion_to_the_replicas() {
     assert_eq!((standstills, said), (0, 5 * (NODES - 1)));
 }
 
-/// The collector still answers status messages, but relays no votes.
+/// The collector still answers status messages, but relays no votes. After some stalls, the replicas must
+/// send their votes directly, without a view change.
 #[test]
 fn a_collector_that_keeps_votes_back_is_done_without() {
     let mut table = table();
@@ -68,7 +76,8 @@ fn a_collector_that_keeps_votes_back_is_done_without() {
     assert!(table.replicas.iter().all(|replica| replica.core.view() == View(0)));
 }
 
-/// Two voters send MACs that are valid only for the collector and for `convinced` of the members.
+/// Corrupts the votes of nodes 3 and 4, so that their MACs are valid only for the collector and for the first
+/// `convinced` members.
 fn corrupt_macs(convinced: usize, mut envelope: Envelope) -> Envelope {
     if let (NodeId(3 | 4), Message::MacVotes(mac_votes)) = (envelope.from, &mut envelope.message) {
         let macs = mac_votes.macs.iter_mut().enumerate().filter(|(at, _)| convinced <= at % NODES);
@@ -77,7 +86,8 @@ fn corrupt_macs(convinced: usize, mut envelope: Envelope) -> Envelope {
     envelope
 }
 
-/// A replica that needs those votes gets them directly at first, and relies on the other voters afterwards.
+/// A replica that cannot verify those voters' MACs gets the votes directly at first, and relies on the other
+/// voters afterwards.
 #[test]
 fn voters_with_partly_invalid_macs_cause_only_a_short_stall() {
     for convinced in [0, 4] {
@@ -101,8 +111,8 @@ fn voters_with_partly_invalid_macs_cause_only_a_short_stall() {
     }
 }
 
-/// The collector has a quorum before the last votes of the turn. Replicas that cannot verify that quorum need
-/// exactly those last votes.
+/// The collector gets all votes in one turn of its event loop, the corrupt ones first. It must relay them all
+/// and not just the first quorum, because replicas that cannot verify that quorum need the later votes.
 #[test]
 fn all_votes_of_one_turn_are_relayed() {
     let mut table = table();
@@ -179,6 +189,7 @@ fn fast_table() -> Table {
     table
 }
 
+/// On the fast path, each backup gets a pre-prepare, sends a prepare and gets a certificate.
 #[test]
 fn what_all_accept_costs_three_messages_a_backup() {
     let (mut table, mut said) = (fast_table(), 0);
@@ -199,7 +210,8 @@ fn a_collector_waits_once_for_a_silent_voter_and_again_soon_after_it_is_back() {
     assert_eq!(fast(&table), [3; NODES], "after two slots on which all have voted in time");
 }
 
-/// The collector then knows that all replicas have accepted the slot, but cannot prove it to the others.
+/// One backup sends a plain prepare. The collector then knows that all replicas have accepted the slot, but
+/// cannot prove it to the others. It must fall back to commits before any replica stalls.
 #[test]
 pub fn a_vote_without_macs_ends_the_fast_path() {
     let mut table = fast_table();
@@ -246,6 +258,8 @@ fn the_fast_path_returns_when_macs_are_valid_again() {
     assert!(table.replicas.iter().all(|replica| replica.core.view() == View(0)));
 }
 
+/// A batch's `awaited` set names the replicas whose replies the client waits for. Only those get the votes at
+/// once.
 #[test]
 fn a_replica_that_is_not_awaited_gets_votes_with_the_next_pre_prepare_or_after_a_delay() {
     let mut table = fast_table();
@@ -262,7 +276,7 @@ fn a_replica_that_is_not_awaited_gets_votes_with_the_next_pre_prepare_or_after_a
 }
 
 /// The collector shows one backup that all replicas have accepted two requests, and then both are cut off. No
-/// other replica knows that anything prepared.
+/// other replica knows that anything prepared, yet the next view must keep both requests in their slots.
 #[test]
 fn what_a_collector_has_shown_to_one_outlives_the_view() {
     let mut table = fast_table();
@@ -288,7 +302,8 @@ fn what_a_collector_has_shown_to_one_outlives_the_view() {
     table.agree(0..NODES);
 }
 
-/// Both status messages report that the sender is one slot behind.
+/// Both status messages report that the sender is one slot behind. `moves` says that it is still making
+/// progress.
 #[test]
 fn only_a_stalled_replica_gets_an_answer_to_its_status() {
     let mut table = fast_table();
@@ -302,6 +317,9 @@ fn only_a_stalled_replica_gets_an_answer_to_its_status() {
     assert_eq!(answers, [false, true]);
 }
 
+/// A batch's `min_pending` is the lowest sequence number whose reply its origin still awaits. Each row has
+/// the index of the origin, the batch's sequence number and `min_pending`, and whether node 2's first batch
+/// then counts as answered.
 #[test]
 fn the_min_pending_of_a_later_batch_shows_what_needs_no_reply() {
     let mut table = fast_table();

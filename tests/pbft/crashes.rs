@@ -1,6 +1,12 @@
-//! Power losses of every replica in turn, and of all at once. Published PBFT keeps accepted values in memory,
-//! so a replica that restarts without them counts as Byzantine. Here they are logged, so a crash only makes a
-//! replica slow (Bessani and others, USENIX ATC 2013).
+//! Tests PBFT under power losses of every replica in turn, and of all at once. Published PBFT keeps accepted
+//! values in memory, so a replica that restarts without them counts as Byzantine. Here they are logged, so a
+//! crash only makes a replica slow (Bessani and others, USENIX ATC 2013).
+//!
+//! The scenarios run on a `Table`, a group of real replicas whose messages and time the test controls.
+//! Replicas are indexed from 0, so index 0 is node 1, the first primary. `ask` submits a batch, `run` and
+//! `run_with` deliver messages, and `pass` and `pass_for` advance time. `burn` drops all messages in flight,
+//! `restart` crashes and restarts a replica, and `agree` asserts that replicas have executed the same
+//! entries.
 
 use super::cases::{everybody, options, order};
 use quorate_sim::pbft_cluster::Table;
@@ -39,6 +45,7 @@ fn crash_of_every_replica_in_turn_and_of_all_at_once() {
 }
 
 /// All replicas lose power and their unfinished writes. None may contradict a message that it sent before.
+/// `finished` is a bit mask of the replicas whose last write completed.
 #[test]
 fn crash_of_all_with_pending_writes_contradicts_no_vote() {
     for finished in 0..16_u32 {

@@ -1,5 +1,14 @@
 //! Scripted scenarios of early pre-prepares, which the primary sends before its own write is durable. The
-//! backups write in parallel, and a primary that loses the write in a crash must not equivocate.
+//! backups write in parallel, and a primary that loses the write in a crash must not equivocate. An early
+//! pre-prepare is not a vote, so the primary sends a prepare once its write is durable.
+//!
+//! The scenarios run on a `Table`, a group of real replicas whose messages and time the test controls.
+//! Replicas are indexed from 0, so index 0 is node 1, the first primary. `ask` submits a batch, `run` and
+//! `run_with` deliver messages, and `pass` and `pass_for` advance time. `burn` drops all messages in flight,
+//! and `writes_wait` stalls a replica's disk.
+//!
+//! With `collect_from: 1`, the primary is a *collector*, which gathers the backups' votes and relays them.
+//! `fast` returns how many slots each replica has decided without commits.
 
 use crate::pbft::cases::{everybody, options, order, without};
 use crate::pbft::fast::{executed, fast};
@@ -37,11 +46,14 @@ fn ask(table: &mut Table, sequence: u64, may: impl Fn(usize, usize) -> bool) -> 
     envelopes
 }
 
+/// Finishes the primary's pending writes, and ends the stall of its disk.
 fn finish_writes(table: &mut Table) {
     table.replicas[PRIMARY].writes_wait = false;
     table.replicas[PRIMARY].finish_writes(table.now);
 }
 
+/// The first pre-prepare of a view is not sent early, so that a restarted primary knows from its log that it
+/// may have sent some.
 #[test]
 fn the_first_assignment_of_a_view_waits_for_the_disk() {
     let mut table = Table::of(NODES, &early());
@@ -87,6 +99,8 @@ fn a_collector_passes_on_nothing_before_it_has_written_it() {
     assert_eq!(executed(&table, 0..NODES), [2; NODES]);
 }
 
+/// The primary sends an early pre-prepare and loses its write in a crash. It must start a view change rather
+/// than assign the slot again.
 #[test]
 pub fn a_primary_that_has_forgotten_what_it_sent_resigns() {
     let mut table = with_slow_primary(&early());
@@ -113,7 +127,8 @@ fn a_primary_that_has_assigned_nothing_keeps_its_view_over_a_restart() {
     assert!(table.replicas.iter().all(|replica| replica.core.view() == View(0)));
 }
 
-/// The backup's log does not record whether the pre-prepare was early.
+/// The backup's log does not record whether the pre-prepare was early. After a restart it must wait for the
+/// primary's prepare, which must be resent if it is lost.
 #[test]
 fn a_backup_that_restarts_is_told_the_primarys_prepare_again() {
     let request_timeout = Duration::from_millis(1_600);
@@ -140,7 +155,8 @@ fn a_primary_does_not_run_far_ahead_of_its_disk() {
     assert_eq!(executed(&table, 0..NODES), [200; NODES]);
 }
 
-/// Two of three replicas are a quorum, so the collector relays no MAC of a third replica.
+/// Two of three replicas are a quorum, so the collector has no third replica's MAC to relay. It must send its
+/// own prepare to the backup.
 #[test]
 fn a_collector_of_three_tells_its_own_prepare() {
     let mut table = Table::of(3, &Options { collect_from: 1, fast_path: false, ..early() });

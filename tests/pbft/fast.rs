@@ -1,5 +1,13 @@
-//! Scripted scenarios of the fast path, on which a value that all replicas have accepted needs no commits. A
-//! silent replica causes only one wait, and a value that was decided on the fast path survives a view change.
+//! Scripted scenarios of PBFT's fast path, on which a value that all replicas have accepted needs no commits.
+//! A silent replica causes only one wait, and a value that was decided on the fast path survives a view
+//! change.
+//!
+//! A batch names the replicas whose replies its client waits for (`awaited`). Backups send their votes at
+//! once to those and to the primary, and *defer* the rest for up to `DEFERRAL_MAX`.
+//!
+//! The scenarios run on a `Table`, a group of real replicas whose messages and time the test controls.
+//! Replicas are indexed from 0, so index 0 is node 1, the first primary. `ask` submits a batch, `run` and
+//! `run_with` deliver messages, and `pass` and `pass_for` advance time.
 
 use crate::pbft::cases::{everybody, options, without};
 use quorate_consensus::Input;
@@ -11,19 +19,22 @@ use quorate_sim::pbft_cluster::{Envelope, Table};
 use std::time::Duration;
 
 const NODES: usize = 4;
-/// The replica that alone receives all prepares, or that falls silent.
+/// The index of the replica that alone receives all prepares, or that falls silent.
 const LAST: usize = 3;
 
 fn table() -> Table {
     Table::of(NODES, &Options { fast_path: true, ..options() })
 }
+/// Returns the number of slots that each replica has decided on the fast path.
 pub fn fast(table: &Table) -> Vec<u64> {
     table.replicas.iter().map(|replica| replica.core.standing().fast).collect()
 }
+/// Returns the last executed slot of each of these replicas.
 pub fn executed(table: &Table, replicas: std::ops::Range<usize>) -> Vec<u64> {
     table.replicas[replicas].iter().map(|replica| replica.core.executed().0).collect()
 }
-/// Sends a request to all replicas. Returns the number of messages about its slot until the group is quiet.
+/// Sends a request to all replicas and delivers all messages, which `read` may change or drop. Returns the
+/// number of pre-prepares, prepares and commits.
 fn ask(table: &mut Table, sequence: u64, read: impl FnMut(usize, Envelope) -> Option<Envelope>) -> usize {
     ask_of(table, &[], sequence, read)
 }
@@ -96,6 +107,9 @@ fn awaited_replicas_decide_at_once_and_the_others_a_moment_later() {
     assert_eq!((executed(&table, 0..NODES), fast(&table)), (vec![3; NODES], vec![3; NODES]));
 }
 
+/// All backups must send their deferred votes at the same slot, which they derive from the entries'
+/// timestamps. Each row has a sequence number, its timestamp, and the slot that the two replicas that are not
+/// awaited have executed afterwards.
 #[test]
 fn all_backups_tell_the_others_with_the_same_slot() {
     let mut table = calm_table();
@@ -106,6 +120,8 @@ fn all_backups_tell_the_others_with_the_same_slot() {
     }
 }
 
+/// The origin's second batch shows that it has the reply to its first, so no replica needs to send that reply
+/// any more.
 #[test]
 fn nobody_replies_to_what_its_origin_has_its_answer_to() {
     let mut table = calm_table();
@@ -149,7 +165,7 @@ fn the_others_decide_soon_whichever_replica_is_awaited() {
     }
 }
 
-/// The others wait for it once, and not again until it has voted in time.
+/// The others wait for a silent replica once, and not again until it has voted in time.
 #[test]
 fn a_silent_replica_is_waited_for_once() {
     let mut table = table();
@@ -186,7 +202,8 @@ fn a_replica_that_missed_a_prepare_gets_commits() {
 }
 
 /// Only one replica has learnt that all accepted two requests, and has executed them. The others begin a view
-/// without it, and none of them reports anything as prepared.
+/// without it, and none of them reports anything as prepared. The new view must still keep both requests in
+/// their slots.
 #[test]
 pub fn what_was_decided_on_the_fast_path_outlives_the_view() {
     let mut table = table();

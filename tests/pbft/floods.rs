@@ -1,6 +1,11 @@
 //! Scripted scenarios of message floods: which replicas are blocked, which are not, and what happens to a
-//! blocked primary (`protocol::pbft::floods`). A replica *blocks* a peer for a while if that peer sends too
-//! many useless messages.
+//! blocked primary (`protocol::pbft::floods`). A replica *blocks* a peer for `BLOCK_TIME` if that peer sends
+//! too many useless messages ("waste"). Many tests first show that a correct but slow peer is not blocked,
+//! and then that repeating the same messages is.
+//!
+//! The scenarios run on a `Table`, a group of real replicas whose messages and time the test controls.
+//! Replicas are indexed from 0, so index 0 is node 1, the first primary. `ask` submits a batch, `run` and
+//! `run_with` deliver messages, and `pass` and `pass_for` advance time. `hear` injects a message.
 
 use super::cases::{everybody, options};
 use super::fast::executed;
@@ -27,11 +32,13 @@ fn flood(table: &mut Table, at: usize, nodes: &[u8]) {
         nodes.iter().for_each(|node| table.replicas[at].hear(table.now, NodeId(*node), commit.clone()));
     }
 }
+/// Returns the ids of the peers that the replica `at` has blocked so far.
 fn blocked(table: &Table, at: usize) -> Vec<u8> {
     let floods =
         table.replicas[at].faults.iter().filter(|fault| matches!(fault.kind, FaultKind::Floods { .. }));
     floods.map(|fault| fault.peer.0).collect()
 }
+/// Submits a batch of node 3 to all replicas, without delivering any message.
 fn order(table: &mut Table, sequence: u64) {
     let batch = table.replicas[2].batch(sequence, b"x");
     table.ask(&batch, 0..table.replicas.len());
@@ -55,6 +62,7 @@ fn at_most_f_flooding_replicas_are_blocked_for_a_while() {
     assert!(is_answered(&mut table));
 }
 
+/// A link that was silent for a while may deliver one large backlog. A second one counts as a flood.
 #[test]
 fn the_backlog_of_a_silent_link_is_no_flood() {
     let mut table = acquainted(4, &options());
@@ -100,6 +108,7 @@ fn a_replica_whose_votes_are_all_beyond_the_window_is_not_blocked() {
     assert!(blocked(&table, 1).is_empty());
 }
 
+/// If `f + 1` peers send equally many useless messages, one of them is correct, so none is blocked.
 #[test]
 fn what_f_plus_one_waste_alike_is_no_flood() {
     let mut table = acquainted(4, &options());
@@ -129,6 +138,7 @@ fn a_replica_whose_votes_all_come_too_late_is_not_blocked() {
     assert_eq!(blocked(&table, 1), [4], "unless it says them again");
 }
 
+/// Forwarding old requests to the primary is legitimate. Forwarding them to a backup is a flood.
 #[test]
 fn a_backup_that_forwards_every_request_too_late_is_not_blocked() {
     let mut table = acquainted(4, &options());
@@ -167,6 +177,8 @@ fn an_attacker_cannot_get_a_correct_backup_blocked_for_forwarding() {
     assert!(blocked(&table, 0).is_empty());
 }
 
+/// A backup blocks a peer that keeps submitting another node's executed batch to it, as if it were the
+/// primary.
 #[test]
 fn others_batches_are_waste_also_when_they_come_as_if_to_a_primary() {
     let mut table = acquainted(4, &options());
@@ -179,7 +191,8 @@ fn others_batches_are_waste_also_when_they_come_as_if_to_a_primary() {
     assert_eq!(blocked(&table, 1), [4]);
 }
 
-/// The views of the previous epoch also have distant numbers.
+/// A backlog of votes from a view long past is not a flood. The views of the previous epoch also have distant
+/// numbers. A peer that repeats the same slots for another old view is blocked.
 #[test]
 fn a_replica_whose_votes_are_several_views_late_is_not_blocked() {
     let mut table = acquainted(4, &options());
@@ -202,7 +215,7 @@ fn a_replica_whose_votes_are_several_views_late_is_not_blocked() {
 
 /// A read marker is an empty batch whose slot orders a node's reads. A replayed one is ordered again, because
 /// a restarted replica may be waiting for it. Without a limit, replays would use up the batches that its node
-/// may have open.
+/// may have open. The rows have the node that replays all 100 markers, and the executed slot afterwards.
 #[test]
 fn replayed_markers_take_few_slots() {
     let mut table = acquainted(4, &options());

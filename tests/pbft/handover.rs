@@ -1,4 +1,8 @@
-//! A primary that shuts down gracefully hands over, so the others continue without waiting for a timeout.
+//! Tests that a PBFT primary hands over when it shuts down gracefully (`Input::Drain`), is asked to
+//! (`Input::Transfer`), or has a full disk. The others then continue without waiting for a timeout.
+//!
+//! Most tests use `Group` from `clients`: `tell` gives a replica an input, `run` delivers all messages
+//! without advancing time, and `wait` lets time pass. Node 1 leads view 0, node 2 view 1, and so on.
 
 use super::cases::options;
 use super::clients::{CLIENT, Group, LONG, REPLICAS, batch, key};
@@ -7,6 +11,7 @@ use quorate_core::base::{GROUP_ONE, Instant, NodeId, View};
 use quorate_core::wire::pbft::{Change, Message};
 use quorate_sim::pbft_cluster::Table;
 
+/// Returns each replica's view, and whether that view has begun there.
 fn views(group: &Group) -> Vec<(View, bool)> {
     group.cores.iter().map(|core| (core.view(), core.is_active())).collect()
 }
@@ -26,6 +31,7 @@ fn the_next_view_begins_at_once_with_what_was_on_its_way() {
     (1..=REPLICAS).for_each(|replica| assert_eq!(group.batches(replica), [(CLIENT, 1), (CLIENT, 2)]));
 }
 
+/// Draining a backup causes no view change. When its turn to lead comes, it passes the view on at once.
 #[test]
 fn a_backup_that_goes_down_is_no_reason_for_another_view_and_leads_none() {
     let mut group = Group::new();
@@ -38,6 +44,8 @@ fn a_backup_that_goes_down_is_no_reason_for_another_view_and_leads_none() {
     assert_eq!((group.now(), group.cores[2].is_leader()), (Instant::ZERO, true));
 }
 
+/// `wish(group, of, to)` asks the replica `of` to transfer its leadership to `to`, or to any node, and
+/// returns the resulting view.
 #[test]
 fn leadership_can_be_transferred_only_to_the_next_primary() {
     let mut group = Group::new();
@@ -64,6 +72,8 @@ fn a_group_of_one_has_nobody_to_wait_for() {
     assert!(group.cores[0].is_drained());
 }
 
+/// A Byzantine primary sends its resignation (a view-change) to one backup only. That backup must not be left
+/// alone in the next view: all backups must follow.
 #[test]
 fn a_primary_that_resigns_towards_one_backup_alone_parts_it_from_nobody() {
     let mut group = Group::new();
@@ -131,6 +141,7 @@ fn views_do_not_keep_changing_when_all_disks_are_full() {
     assert_eq!(views(&group), [(before.next(), true); 4]);
 }
 
+/// A draining primary that reaches no other replica stops waiting for a successor after a timeout.
 #[test]
 fn a_primary_does_not_wait_for_a_successor_when_all_have_gone() {
     let mut table = Table::of(4, &options());

@@ -1,6 +1,13 @@
-//! Scripted scenarios of reconfiguration: members and keys change, with and without faults
+//! Scripted scenarios of PBFT reconfiguration: members and keys change, with and without faults
 //! (`protocol::pbft::epochs`). An *epoch* is a period with fixed members and keys, and its *boundary* is its
-//! last slot.
+//! last slot. A key's *generation* selects one of a node's test keys, of which 0 is the initial one.
+//!
+//! The scenarios run on a `Table`, a group of real replicas whose messages and time the test controls.
+//! Replicas are indexed from 0, so index 0 is node 1, the first primary. `ask` submits a batch, `run` and
+//! `run_with` deliver messages, and `pass` and `pass_for` advance time. `burn` drops all messages in flight,
+//! `hear` injects one, and `agree` asserts that replicas have executed the same entries. In assertion
+//! messages, a "seat" is a replica's index, and the text usually describes the bug that would make the
+//! assertion fail.
 
 use super::cases::{everybody, options};
 use bytes::Bytes;
@@ -17,7 +24,8 @@ use std::time::Duration;
 /// Long enough for every periodic retry.
 const LONG: Duration = Duration::from_secs(2);
 
-/// A membership, from the id and the key generation of each member.
+/// Builds a membership. `faulty` is `f`, `members` has the id and key generation of each member, and
+/// `retired` the ids of removed members.
 fn membership(epoch: u64, faulty: u8, members: &[(u8, u8)], retired: &[u8]) -> Membership {
     let retired: NodeSet = retired.iter().copied().map(NodeId).collect();
     let members = members.iter().map(|(id, key)| member(NodeId(*id), *key)).collect();
@@ -29,7 +37,7 @@ fn operator(generation: u8) -> VerifyingKey {
     member(OPERATOR, generation).signing_key
 }
 
-/// Four members, of which the third has new keys.
+/// The membership of epoch 1: the same four members, of which node 3 has new keys.
 fn rotated() -> Membership {
     membership(1, 1, &[(1, 0), (2, 0), (3, 1), (4, 0)], &[])
 }
@@ -61,7 +69,7 @@ fn epochs(table: &Table) -> Vec<u64> {
     table.replicas.iter().map(|replica| replica.core.epoch()).collect()
 }
 
-/// Reconfigures the group to `next`.
+/// Reconfigures the group to `next`, and asserts that every replica reaches that epoch.
 fn go_over(table: &mut Table, next: &Membership) {
     reconfigure(table, next);
     table.pass_for(LONG, everybody);
@@ -140,7 +148,7 @@ fn remove_a_member() {
     assert!(table.replicas[..2].iter().all(|replica| replica.core.executed() < slot), "two of four decide");
 }
 
-/// A key of an earlier epoch is worthless, even to a thief.
+/// A batch that is signed with a member's key of an earlier epoch, as a thief might, must not be executed.
 #[test]
 pub fn a_key_of_an_earlier_epoch_signs_nothing() {
     let mut table = Table::of(4, &options());
@@ -301,7 +309,8 @@ fn during_a_view_change() {
     assert_eq!(epochs(&table), [1; 4], "who was away follows");
 }
 
-/// Reaching the boundary takes many times the request timeout.
+/// With slow disks, reaching the boundary takes many times the request timeout. That must cause no view
+/// change, and a client's request must be ordered on the way.
 #[test]
 fn a_slow_group_serves_its_clients_on_the_way_to_its_boundary_and_keeps_its_view() {
     let mut table = Table::of(4, &options());

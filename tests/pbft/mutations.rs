@@ -1,8 +1,14 @@
-//! Small-scope message mutations (ByzzFuzz: Winter and others, OOPSLA 2023). In a short scenario with a view
-//! change, each message of the attacker in turn has one field changed. Nothing may panic, no slot may get two
-//! values, no correct replica may be proven faulty, and the group must make progress.
+//! Tests PBFT with small-scope message mutations (ByzzFuzz: Winter and others, OOPSLA 2023). In a short
+//! scenario with a view change, each message ("letter") of the attacker in turn has one field changed.
+//! Nothing may panic, no slot may get two values, no correct replica may be proven faulty, and the group must
+//! make progress.
 //!
-//! `QUORATE_MUTATIONS=N` tries every `N`th choice of field and change. 1 tries all the small ones.
+//! The scenarios run on a `Table`, a group of real replicas whose messages and time the test controls.
+//! Replicas are indexed from 0, so index 0 is node 1, the first primary. `ask` submits a batch, `run` and
+//! `run_with` deliver messages, and `pass` and `pass_for` advance time.
+//!
+//! A *choice* is a number that selects the field and its change. `QUORATE_MUTATIONS=N` tries every `N`th
+//! choice, and the default is 2.
 
 use super::cases::{everybody, options};
 use super::setting;
@@ -16,9 +22,9 @@ use std::time::Duration;
 const ATTACKER: NodeId = NodeId(2);
 /// The indexes of the correct replicas.
 const HONEST: [usize; 3] = [0, 2, 3];
-/// A number selects the change to a message. The test tries this many small numbers, and a few large ones
-/// that reach the ends of lists and the high bits.
+/// The test tries the choices below this number.
 const CHOICES: u64 = 96;
+/// Large choices, which reach the ends of lists and the high bits.
 const FAR_CHOICES: [u64; 4] = [1 << 33, 1 << 41, u64::MAX, 0x5555_5555_5555];
 /// The most time steps that the last request may take.
 const END_MAX: usize = 4_000;

@@ -1,6 +1,9 @@
-//! Primaries that are silent, slow or unfair without ever sending a false message. Each must be replaced, and
-//! the clients of every node must be served. A *complaint* is a replica's report that it has timed out in the
-//! current view.
+//! Simulates PBFT primaries that are silent, slow or unfair without ever sending a false message. Each must
+//! be replaced, and the clients of every node must be served. A *complaint* is a replica's report that it has
+//! timed out in the current view.
+//!
+//! A seed determines a run's settings and timing (its "world"). Of its outcomes, `besieged` is the state when
+//! the faults end, and `healed` the state after recovery. In both, `term` is the view.
 
 use quorate_core::base::{Body, Instant, NodeId, NodeSet, Prng};
 use quorate_core::crypto::Signature;
@@ -37,7 +40,8 @@ impl Adversary for Behind {
     }
 }
 
-/// Runs four nodes. Returns the outcome before the faults ended, and the number of complaints.
+/// Simulates four nodes whose first primary behaves in this `manner`. Returns the outcome at the end of the
+/// faults, and the number of complaints.
 fn behind(seed: u64, manner: Manner) -> (Outcome, u64) {
     let (protocol, nodes, faults) = (ProtocolName::Pbft, Some(4), Faults::NONE);
     let options = Options { protocol, nodes, faults, ..Options::of(40_000) };
@@ -52,6 +56,7 @@ fn run(seed: u64, options: &Options, adversary: Box<dyn Adversary>) -> AttackOut
     ran.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"))
 }
 
+/// Whether this is a pre-prepare of the first primary.
 fn is_assignment(from: NodeId, message: &Message) -> bool {
     from == PRIMARY && matches!(message, Message::Pbft(pbft::Message::PrePrepare { .. }))
 }
@@ -66,7 +71,8 @@ fn steady() -> &'static [u64] {
     SEEDS.get_or_init(|| (1..60).filter(is_steady).take(4).collect())
 }
 
-/// Asserts that such a primary is replaced in every run. Returns the number of runs with complaints.
+/// Asserts that a primary that behaves in this `manner` is replaced with every seed of `steady`. Returns the
+/// number of runs with complaints.
 fn each_is_replaced(manner: Manner) -> usize {
     assert_eq!(steady().len(), 4, "few worlds are so: {:?}", steady());
     let mut complained = 0;
@@ -90,7 +96,7 @@ fn silent_primary() {
     });
 }
 
-/// Its delays stay below the timeout, so only its pace can give it away.
+/// The primary's delays stay below the timeout, so only its slow pace can get it replaced.
 #[test]
 fn slow_primary() {
     let complained =
@@ -101,6 +107,7 @@ fn slow_primary() {
     assert_eq!(complained, 4, "time-outs alone have replaced it");
 }
 
+/// Whether this message carries a batch of `VICTIM` to the first primary.
 fn is_victims(to: NodeId, message: &Message) -> bool {
     let batch = match message {
         Message::Forward(forward::Message::Batch { batch, .. }) => Some(batch),
@@ -110,7 +117,7 @@ fn is_victims(to: NodeId, message: &Message) -> bool {
     to == PRIMARY && batch.is_some_and(|batch| batch.origin.node == VICTIM)
 }
 
-/// It serves every node quickly except one.
+/// The primary serves every node quickly, but never orders the batches of `VICTIM`.
 #[test]
 fn unfair_primary() {
     each_is_replaced(|_, _, to, message| match is_victims(to, message) {
@@ -130,14 +137,16 @@ fn a_primary_that_is_late_for_one_alone() {
     each_is_replaced(LATE_FOR_ONE);
 }
 
-/// Most of the waits that a busy replica observes are short, which could hide the long ones.
+/// The primary must be replaced in a busy group too. Most of the waits that a busy replica observes are
+/// short, which could hide the victim's long ones.
 #[test]
 fn a_primary_that_is_late_for_one_alone_while_others_ask_for_much() {
     for seed in [83, 257, 339, 352] {
         let (outcome, complaints) = behind(seed, |_, _, _, _| MessageFate::Pass);
         let is_busy = 1_000 < outcome.acknowledged && (outcome.term, complaints) == (0, 0);
         assert!(is_busy, "seed {seed} is another world now, take one that is busy and calm: {outcome:?}");
-        // Links keep their order, so holding the copies that backups relay would make the primary late for those backups too.
+        // // The copies that backups relay are dropped instead of delayed. Links keep their order, so
+        // delaying them would make the primary late for those backups too.
         let (outcome, complaints) =
             behind(seed, |timeout, from, to, message| match from != VICTIM && is_victims(to, message) {
                 true => MessageFate::Lose,
@@ -201,17 +210,19 @@ pub fn a_primary_that_signs_garbage_loses_its_view_although_it_orders_everything
     }
 }
 
-/// The length of the primary's pause, the number of the message at which the first pause begins, and the
-/// interval between pauses. With more frequent pauses it would count as a slow primary.
+/// The length of the primary's pause.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The number of the message at which the first pause begins.
 const PAUSED_AT: u64 = 4_000;
+/// The interval between pauses. With more frequent pauses, the primary would count as slow.
 const PAUSED_EVERY: Duration = Duration::from_secs(5);
 
 /// Pauses the primary now and then. Its incoming and outgoing messages are delivered when it resumes.
 struct StandsStill {
     pause: Duration,
-    /// The number of messages so far, and the time at which the first pause began.
+    /// The number of messages so far.
     met: u64,
+    /// The time at which the first pause began.
     paused_at: Option<Instant>,
     /// The number of view-changes and complaints, and the number of delayed messages.
     seen: Rc<Cell<(u64, u64)>>,
@@ -240,6 +251,9 @@ impl Adversary for StandsStill {
     }
 }
 
+/// A primary that pauses for 100 ms, as when it loses its CPU, must cause no complaint. A pause of two
+/// timeouts must.
+///
 /// Uses the default timeouts, and the widest window that the simulator draws, because in a narrow window a
 /// few reordered requests look unfair. It also uses only seeds in which nothing else is slow. With some seeds
 /// a disk write takes 100 ms and a request waits for several, so a pause on top could rightly exceed the

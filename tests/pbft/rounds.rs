@@ -1,5 +1,10 @@
-//! While one node submits large batches, the primary holds back the tiny batches of other nodes and sends
-//! them in the same *round* (pre-prepare message). So greedy nodes cannot force extra rounds.
+//! Tests how the PBFT primary combines batches. While one node submits large batches, the primary holds back
+//! the tiny batches of other nodes and sends them in the same *round* (pre-prepare message). So greedy nodes
+//! cannot force extra rounds.
+//!
+//! The scenarios run on a `Table`, a group of real replicas whose messages and time the test controls.
+//! Replicas are indexed from 0, so index 0 is node 1, the first primary. `ask` submits a batch, `run` and
+//! `run_with` deliver messages, and `pass` and `pass_for` advance time.
 
 use super::cases::{everybody, options};
 use quorate_core::wire::pbft::Message;
@@ -7,7 +12,9 @@ use quorate_sim::pbft_cluster::Table;
 use std::time::Duration;
 
 const NODES: usize = 4;
+/// The index of the replica that submits large batches.
 const BUSY: usize = 1;
+/// The indexes of the replicas that submit tiny batches.
 const GREEDY: [usize; 2] = [2, 3];
 
 /// Delivers all messages 2 ms from now. Returns the number of slots in each round that the primary began.
@@ -25,6 +32,7 @@ fn deliver(table: &mut Table) -> Vec<usize> {
     rounds
 }
 
+/// Submits a batch of `bytes` bytes from `replica` to the primary, and returns the result of `deliver`.
 fn submit(table: &mut Table, replica: usize, sequence: u64, bytes: usize) -> Vec<usize> {
     let batch = table.replicas[replica].batch(sequence, &vec![7; bytes]);
     table.ask(&batch, [0]);

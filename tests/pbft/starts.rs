@@ -1,10 +1,15 @@
-//! Scenarios of the checkpoint from which a new view starts, when a Byzantine replica contradicts what
+//! Scenarios of the checkpoint from which a new PBFT view starts, when a Byzantine replica contradicts what
 //! prepared.
 //!
-//! The attacker's view-change and two others decide nothing above the old checkpoint. So the view starts from
-//! a newer checkpoint, which only one correct replica has reached and the attacker confirms. The other
-//! replicas must not forget the slots below it, because that knowledge, together with a fourth view-change,
-//! lets them reach it.
+//! The attacker's view-change and two correct ones conflict about the slots above the old checkpoint. So the
+//! view starts from a newer checkpoint, which only one correct replica has reached and the attacker confirms.
+//! The two lagging replicas must not forget the slots below that checkpoint. With them and the fourth
+//! replica's view-change, a later view can bring them up to it.
+//!
+//! The scenarios run on a `Table`, a group of real replicas whose messages and time the test controls.
+//! Replicas are indexed from 0, so index 0 is node 1, the first primary. `ask` submits a batch, `run` and
+//! `run_with` deliver messages, and `pass` and `pass_for` advance time. `burn` drops all messages in flight,
+//! and `hear` injects one.
 
 use super::cases::{everybody, options};
 use quorate_consensus::pbft::new_view::choose;
@@ -17,9 +22,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const ATTACKER: NodeId = NodeId(2);
-/// The only correct replica that has executed the four slots up to the first checkpoint. Replicas 2 and 3
-/// have only prepared them.
+/// The index of the only correct replica that has executed the four slots up to the first checkpoint.
 const AHEAD: usize = 0;
+/// The indexes of the two lagging replicas, which have only prepared those slots.
 const BEHIND: [usize; 2] = [2, 3];
 
 fn without_attacker(from: usize, to: usize) -> bool {
@@ -31,7 +36,7 @@ fn without_attacker(from: usize, to: usize) -> bool {
 fn kept_from(envelope: Envelope) -> Option<Envelope> {
     let tells = match &envelope.message {
         Message::Commit { .. } | Message::Decided { .. } => envelope.from != ATTACKER,
-        // The two may still send each other their complaints.
+        // // The two may still send each other status messages, which report their timeouts.
         Message::Status(_) => envelope.from == NodeId(1),
         _ => false,
     };
@@ -63,6 +68,7 @@ fn ahead_alone() -> (Table, BTreeMap<NodeId, Change>) {
     (table, changes)
 }
 
+/// Whether this is a commit for one of the two lagging replicas.
 fn is_commit(envelope: &Envelope) -> bool {
     matches!(envelope.message, Message::Commit { .. }) && 2 < envelope.to.0
 }
@@ -78,7 +84,8 @@ fn forge(honest: &Change, view: View) -> Message {
     sign(&keys(ATTACKER, 4), Message::ViewChange(change))
 }
 
-/// The attacker leads the second view, and starts it from the newer checkpoint.
+/// The attacker leads the second view, and starts it from the newer checkpoint. Returns the group, and the
+/// view-change of the replica that is ahead.
 fn with_misleading_new_view() -> (Table, Change) {
     let (mut table, changes) = ahead_alone();
     let (view, ahead) = (View(1), changes[&NodeId(1)].clone());
@@ -98,13 +105,14 @@ fn with_misleading_new_view() -> (Table, Change) {
     (table, ahead)
 }
 
+/// Asserts that the lagging replicas have caught up, and that all correct replicas agree.
 fn all_are_equal(table: &Table) {
     assert_eq!(BEHIND.map(|at| table.replicas[at].core.executed()), [Slot(4); 2], "two stay behind for ever");
     table.agree([0, 2, 3]);
 }
 
-/// TOCS 2002, 4.3: a checkpoint is stable only once a quorum has reached it, and view-changes report
-/// everything above the stable checkpoint.
+/// A checkpoint does not become stable just because a view starts from it. TOCS 2002, 4.3: a checkpoint is
+/// stable only once a quorum has reached it, and view-changes report everything above the stable checkpoint.
 #[test]
 pub fn what_a_view_begins_above_is_not_stable_for_that() {
     let (mut table, _) = with_misleading_new_view();

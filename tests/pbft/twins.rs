@@ -1,5 +1,6 @@
-//! A fixed sample of Twins scenarios, in which two replicas share one identity to act as a Byzantine node.
-//! `QUORATE_TWINS` sets their number, and `scripts/sweep` runs hundreds of thousands.
+//! Runs a fixed sample of Twins scenarios against PBFT. In each, two correct replicas share one identity, and
+//! so together act as a Byzantine node. `QUORATE_TWINS` sets the number of scenarios ("stories"), and
+//! `scripts/sweep` runs hundreds of thousands.
 
 use super::setting;
 use quorate_core::base::NodeSet;
@@ -11,6 +12,8 @@ fn far(number: u64) -> u64 {
     number * 999_999_937
 }
 
+/// Runs the scenarios with these numbers, and panics if one violates a property. Returns the total of
+/// executed slots, the total of view changes, and the nodes that were proven faulty.
 fn run_scenarios(numbers: impl Iterator<Item = u64>, nodes: usize) -> (u64, u64, NodeSet) {
     let (mut executed, mut views, mut proven_faulty) = (0, 0, NodeSet::default());
     for number in numbers {

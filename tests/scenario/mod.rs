@@ -1,5 +1,6 @@
-//! Scripted cluster scenarios. Each file holds both the script and its expected transcript.
-//! `QUORATE_REWRITE=1` replaces the transcripts with the current output, so review the diff afterwards.
+//! Runs the scripted Raft scenarios in the `.txt` files of this folder, whose language is described in
+//! `quorate_sim::script`. Each file holds both the script and its expected transcript. `QUORATE_REWRITE=1`
+//! replaces the transcripts with the current output, so review the diff afterwards.
 
 use quorate_sim::Script;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Random commands on lists, sets, sorted sets and hashes get the replies of Redis 7.4 or newer.
+//! A differential test: random commands on lists, sets, sorted sets and hashes must get the same replies from
+//! the store as from Redis 7.4 or newer.
 
 use super::{Ours, Redis, argv, pick, shown};
 use quorate_core::base::Prng;
@@ -28,7 +29,7 @@ pub fn compare(
                 break;
             }
             if command[0] == b"SPOP" && 1 < command.len() {
-                // The two have popped different members.
+                // // Redis and the store have popped different members, so the set is deleted in both.
                 let delete = [b"DEL".to_vec(), command[1].clone()];
                 assert_eq!(ours.call(&delete), redis.connection.call(&delete));
             }
@@ -38,7 +39,8 @@ pub fn compare(
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
-/// The store never waits, and neither does Redis within a transaction.
+/// Sends a command to Redis. The store never blocks, so a blocking command is wrapped in a transaction, where
+/// Redis does not block either.
 fn call_without_waiting(redis: &mut Redis, command: &[Vec<u8>]) -> String {
     if command[0][0] != b'B' {
         return redis.connection.call(command);
@@ -48,9 +50,9 @@ fn call_without_waiting(redis: &mut Redis, command: &[Vec<u8>]) -> String {
     if queued == "+QUEUED" { replies[1..replies.len() - 1].to_string() } else { queued }
 }
 
-/// Templates of random commands. `$name` is a word from `word`, `a|b` is one of the two, `?` begins an
-/// optional part, and `,` joins the words of one part. `LSET` gets no huge index, because Redis truncates it
-/// to 32 bits in a short list.
+/// Templates of random commands. `$name` is a placeholder that `word` fills in, `a|b` is one of the two, `?`
+/// begins an optional part, and `,` joins the words of one part. `LSET` gets no huge index, because Redis
+/// truncates it to 32 bits in a short list.
 const LISTS: &str = "LPUSH|RPUSH|LPUSHX|RPUSHX $l $e ?$e,$e; LPUSH|RPUSH $l $e $e $e; LPOP|RPOP $l ?$n; LLEN $l; \
     LRANGE $l $i $i; LINDEX $l $i; LSET $l $j $e; LINSERT $l BEFORE|after $e $e; LREM $l $i $e; LTRIM $l $n $i; \
     LPOS $l $e ?RANK,$i ?COUNT,$n ?MAXLEN,$n; LMOVE $l $l LEFT|RIGHT left|right; RPOPLPUSH $l $l; \
@@ -59,7 +61,7 @@ const LISTS: &str = "LPUSH|RPUSH|LPUSHX|RPUSHX $l $e ?$e,$e; LPUSH|RPUSH $l $e $
 const SETS: &str = "SADD $s $e ?$e,$e; SADD $s $e $e $e; SREM $s $e ?$e; SCARD|SMEMBERS $s; SISMEMBER $s $e; \
     SMISMEMBER $s $e ?$e; SPOP $s ?$n; SRANDMEMBER $s ?$n|-3; SMOVE $s $s $e; SUNION|SINTER|SDIFF $s ?$s ?$s; \
     SUNIONSTORE|SINTERSTORE|SDIFFSTORE $s $s ?$s; SINTERCARD 2 $s $s ?LIMIT,$n; SSCAN $s 0 COUNT 99999 ?MATCH,*1*";
-/// Ranges by name are defined only where all scores are equal, which they are in `x`.
+/// Lexicographic ranges are defined only where all scores are equal, which they are in the key `x`.
 const SORTED_SETS: &str = "ZADD $z ?NX|XX ?GT|LT ?CH ?INCR $f $e; ZADD $z ?CH $f $e $f $e; ZADD $z $f $e $f $e $f $e; \
     ZINCRBY $z $f $e; ZREM $z $e ?$e; ZCARD $z; ZSCORE $z $e; ZMSCORE $z $e ?$e; ZCOUNT $z $b $b; \
     ZRANK|ZREVRANK $z $e ?WITHSCORE; ZRANGE|ZREVRANGE $z $i $i ?WITHSCORES; ZRANGE $z $i $i REV ?LIMIT,0,$i; \
@@ -84,13 +86,22 @@ const FIELD_EXPIRY: &str = "HSET $h $e $n ?$e,$e; HSETNX $h $e $e; HDEL $h $e ?$
     HSETEX $h ?FNX|fxx ?EXAT|PXAT,$S FIELDS 2 $e $n $e $e; HSETEX $h ?PXAT,$M FIELDS 1 $e $e ?KEEPTTL ?FXX|FNX; \
     HSETEX $h KEEPTTL FIELDS 2 $e $e $e $e; HGETEX $h ?EXAT,$S FIELDS 2 $e $e; HGETEX $h ?PERSIST FIELDS 1 $e ?PXAT,$M; \
     HGETEX $h EX|PX 0|-1 FIELDS 1 $e; COPY $h $k REPLACE; TYPE|PEXPIRETIME $h";
-/// These make collections of several pages.
+/// Commands to which `generate` appends up to 250 elements, to make collections of several pages.
 const BULK: &str = "RPUSH $l; SADD $s; ZADD $z; ZADD x; HSET $h";
 const ALL: &[&str] = &[LISTS, LISTS, SETS, SORTED_SETS, SORTED_SETS, OTHERS];
 const KEYS: &[&str] = &["l1", "l2", "s1", "s2", "z1", "z2", "h1"];
+/// Words that replace or follow an argument, to test the error replies.
 const STRAY: &[&str] =
     &["", "0", "1", "-1", "2", "1.5", "nan", "(", "(1", "COUNT", "LIMIT", "WITHSCORES", "NX", "1e999"];
 
+/// Picks one of the `|`-separated `choices`, and fills it in if it is a placeholder. `is_large` widens the
+/// ranges.
+///
+/// - Keys: `$l` a list, `$s` a set, `$z` a sorted set, `$h` a hash, `$k` any key.
+/// - Arguments: `$e` an element, `$n` a count, `$i` an index, `$j` an index that is never huge, `$f` a score,
+///   `$b` a score bound, `$x` a lexicographic bound.
+/// - Times: `$S` and `$M` a deadline in seconds and milliseconds, `$c` a condition of an expiry, `$t` a
+///   timeout.
 fn word(prng: &mut Prng, choices: &str, is_large: bool) -> String {
     let choice = pick(prng, &choices.split('|').collect::<Vec<_>>());
     let range = if is_large && prng.chance(3, 4) { 600 } else { 8 };
@@ -120,6 +131,7 @@ fn word(prng: &mut Prng, choices: &str, is_large: bool) -> String {
     }
 }
 
+/// Returns a random command from one of the template lists in `groups`.
 fn generate(prng: &mut Prng, groups: &[&str], is_large: bool) -> Vec<Vec<u8>> {
     let is_bulk = is_large && prng.chance(1, 8);
     let group = if is_bulk { BULK } else { pick(prng, groups) };
@@ -137,7 +149,8 @@ fn generate(prng: &mut Prng, groups: &[&str], is_large: bool) -> Vec<Vec<u8>> {
     parts.retain(|part| !part.starts_with('?') || prng.chance(1, 2));
     let choices = parts.iter().flat_map(|part| part.trim_start_matches('?').split(','));
     let mut command: Vec<String> = choices.map(|choices| word(prng, choices, is_large)).collect();
-    // A scan in several steps has cursors of its own.
+    // // Corrupts one command in ten. Scans are left intact, because a scan in several steps returns cursors
+    // that differ from Redis's.
     if prng.chance(1, 10) && !command[0].ends_with("SCAN") && !template.starts_with("ZADD x") {
         let (at, stray) = (2 + prng.below(command.len() as u64) as usize, pick(prng, STRAY).to_string());
         match command.get_mut(at) {
@@ -153,7 +166,9 @@ fn generate(prng: &mut Prng, groups: &[&str], is_large: bool) -> Vec<Vec<u8>> {
 fn normalize(command: &[Vec<u8>], reply: String) -> String {
     let reply = reply.replace("\"-0\"", "\"0\"").replace(",-0]", ",0]");
     let reply = if reply == ",-0" { ",0".into() } else { reply };
-    // No element has a quotation mark, so every other piece is a string.
+    // // No element contains a quotation mark, so splitting at them alternates between structure and strings.
+    // Below, `skipped` is the number of leading strings that keep their place, and `width` the number of
+    // strings per sorted entry.
     let shape =
         reply.split('"').step_by(2).flat_map(str::chars).filter(|symbol| "[](){}, ".contains(*symbol));
     let shape: String = shape.collect();
@@ -204,7 +219,7 @@ fn random_commands_on_expiring_fields_get_the_replies_of_redis() {
     if redis.connection.call(&argv("HGETEX h FIELDS 1 f PERSIST")).starts_with('-') {
         return crate::skip("QUORATE_REDIS_SERVER names no Redis 8 that takes options after FIELDS");
     }
-    // The two clocks differ.
+    // // The clocks of Redis and the store differ, so long TTLs are compared only by their number of digits.
     let without_times = |command: &[Vec<u8>], reply: String| match &command[0][..] {
         b"HTTL" | b"HPTTL" if reply.starts_with('[') => {
             let numbers = reply.trim_matches(['[', ']']).split(' ');

@@ -1,11 +1,13 @@
-//! Random commands on streams get the replies of Redis 7.4 or newer.
+//! A differential test: random commands on streams must get the same replies from the store as from Redis 7.4
+//! or newer.
 
 use super::collections::compare;
 use super::pick;
 use quorate_core::base::Prng;
 
-/// `$name` is a word from `word`, `a|b` is one of the two, `?` begins an optional part, and `,` joins the words of one part. All ids are
-/// given, and idle times are 0 or too long to pass, so that no reply depends on the clock.
+/// Templates of random commands. `$name` is a placeholder that `word` fills in, `a|b` is one of the two, `?`
+/// begins an optional part, and `,` joins the words of one part. All ids are given, and idle times are 0 or
+/// too long to pass, so that no reply depends on the clock.
 const COMMANDS: &str = "XADD $k 5-* f $n; XADD $k 5-* f v g $n; XADD $k 5-* a b; XADD $k ?NOMKSTREAM $a f v; \
     XADD $k MAXLEN ?= 9 5-* f v; XLEN $k; XRANGE $k $b $b ?COUNT,$n; XRANGE $k - + ?COUNT,$n; XREVRANGE $k $b $b ?COUNT,$n; \
     XDEL $k $i ?$i; XTRIM $k MAXLEN,$n|MINID,$i; XTRIM $k MAXLEN ~ $n ?LIMIT,0; XSETID $k $i ?ENTRIESADDED,$n ?MAXDELETEDID,$i; \
@@ -19,12 +21,15 @@ const COMMANDS: &str = "XADD $k 5-* f $n; XADD $k 5-* f v g $n; XADD $k 5-* a b;
     XINFO CONSUMERS $k $g; TYPE $k";
 const RARE: &str =
     "DEL $k; XGROUP DESTROY $k $g; SET x v; COPY $k $k REPLACE; RENAME s t; XGROUP NOPE $k; XINFO GROUPS";
+/// Words that replace or follow an argument, to test the error replies.
 const STRAY: &[&str] = &["", "-1", "x", "(", "0-0", "1-x", "COUNT", "LIMIT", "-", "18446744073709551616"];
 
 /// Fields whose values depend on the clock or on Redis's memory layout, or that Redis 8 has added.
 const IGNORED: &str = "idle inactive seen-time active-time radix-tree-keys radix-tree-nodes idmp-duration idmp-maxsize \
     pids-tracked iids-tracked iids-added iids-duplicates nacked-count";
 
+/// Fills in a placeholder: `$k` a key, `$g` a consumer group, `$c` a consumer, `$n` a count, `$t` an idle
+/// time, `$a` an id to add, `$i` an entry id, `$b` a bound of a range.
 fn word(prng: &mut Prng, name: &str) -> String {
     match name {
         "$k" => pick(prng, &["s", "s", "s", "s", "s", "s", "t", "t", "t", "x"]).into(),
@@ -61,9 +66,10 @@ fn generate(prng: &mut Prng) -> Vec<Vec<u8>> {
     command.into_iter().map(String::into_bytes).collect()
 }
 
+/// Removes from a reply the times and the fields in `IGNORED`.
 fn normalize(command: &[Vec<u8>], reply: String) -> String {
     if reply.starts_with("-ERR Unbalanced") || reply.starts_with("-ERR unknown subcommand or") {
-        // The rest differs between versions of Redis.
+        // // The rest of these error messages differs between versions of Redis.
         return reply[..15].into();
     }
     let spaced =

@@ -1,4 +1,8 @@
-//! Checks that the commands, settings, files and terms that the documents mention exist.
+//! Checks that the commands, settings, files, links and terms in the documents exist, and that the documents
+//! list every metric and page.
+//!
+//! `tells_apart(rule, path, bad, good)` asserts that a rule flags the bad sample and accepts the good one.
+//! `hold(rule)` asserts that no file in the repository violates it.
 
 use super::source::{File, root};
 use super::{hold, tells_apart, tree};
@@ -229,7 +233,8 @@ fn anchors(text: &str) -> Vec<String> {
     headings.map(anchor).collect()
 }
 
-/// A page's relative links, and the pages that any other file names.
+/// Flags broken links: the relative links of a Markdown page, and the paths of pages that any other file
+/// names.
 fn links_resolve(file: &File) -> Vec<String> {
     let (own, is_page) = (root().join(&file.path), file.path.ends_with(".md"));
     let links: Vec<&str> = match is_page {

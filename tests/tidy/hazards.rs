@@ -1,4 +1,8 @@
-//! Every hazard that is cited by its id is in the list of hazards.
+//! Checks that every hazard id cited in the code or the documents has a row in `docs/internals/hazards.md`. A
+//! hazard is a known way in which such a system can go wrong, and its id is a letter and a number.
+//!
+//! `tells_apart(rule, path, bad, good)` asserts that a rule flags the bad sample and accepts the good one.
+//! `hold(rule)` asserts that no file in the repository violates it.
 
 use super::source::File;
 use super::{hold, tells_apart};

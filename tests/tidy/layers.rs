@@ -27,7 +27,8 @@ const EXCEPTIONS: &[(&str, &str)] = &[
 /// For each module, the modules that it imports.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
-/// `package` is a crate, or a crate and one of its modules.
+/// Returns the imports between the modules of `package`, which is a crate (`store`) or a folder in one
+/// (`store/commands`).
 fn imports(files: &[File], package: &str) -> Imports {
     let folder = format!("src/{package}/");
     let (root_file, absolute) = match package.split_once('/') {
@@ -66,7 +67,8 @@ fn first(path: &str) -> &str {
     path.split("::").next().unwrap()
 }
 
-/// The row of each module of a crate.
+/// Returns the row of each module of a crate in the architecture table, counted from 0. A module may not
+/// import from a later row.
 fn rows<'a>(table: &'a str, package: &str) -> BTreeMap<&'a str, usize> {
     let rest = &table[table.find(&format!("| `src/{package}` |")).expect(package)..];
     let lines = rest.lines().enumerate().take_while(|(row, line)| *row == 0 || line.starts_with("| |"));
@@ -74,6 +76,8 @@ fn rows<'a>(table: &'a str, package: &str) -> BTreeMap<&'a str, usize> {
     lines.flat_map(|(row, line)| names(line).map(move |name| (name, row))).collect()
 }
 
+/// Returns the upward imports and cycles in `package`. Cycles are found by repeatedly removing the modules
+/// that import none of the rest, or that none of the rest imports.
 fn violations(files: &[File], package: &str) -> Vec<String> {
     let mut imports = imports(files, package);
     let rows = rows(&files.iter().find(|file| file.path == TABLE).unwrap().text, package);
@@ -86,7 +90,7 @@ fn violations(files: &[File], package: &str) -> Vec<String> {
     }
     let mut wrong = Vec::new();
     for (module, used) in &imports {
-        // What is not a module is defined in the crate's root, which is above all of them.
+        // // A name that is not a module is defined in the crate's root, which is above all modules.
         let is_upward = |name: &&String| {
             !imports.contains_key(*name) || rows.get(module.as_str()) < rows.get(name.as_str())
         };

@@ -1,11 +1,14 @@
-//! Checks that only decoding and replay name the feature levels below `level::MINIMUM`. All other code runs
-//! only once `level::is_served` holds.
+//! Checks that only decoding and replay name the feature levels below `level::MINIMUM`, which is 5. All other
+//! code runs only once a cluster has reached that level (`level::is_served`).
+//!
+//! `tells_apart(rule, path, bad, good)` asserts that a rule flags the bad sample and accepts the good one.
+//! `hold(rule)` asserts that no file in the repository violates it.
 
 use super::source::File;
 use super::{hold, tells_apart};
 
-/// The constants that may not be named. `CAPACITY` is among them, because a comparison with it asks whether a
-/// level is below the minimum.
+/// The constants of the levels 1 to 5, which may not be named. `CAPACITY` (5) is among them, because a
+/// comparison with it asks whether a level is below the minimum. `ATOMICITY` (6) is allowed.
 const OLD_LEVELS: &[&str] = &["FIRST", "TRANSACTIONS", "GROUPS", "METERING", "CAPACITY"];
 
 /// The beginnings of the paths that may name them.

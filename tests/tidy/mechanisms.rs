@@ -1,5 +1,8 @@
 //! Checks that common jobs, such as parsing RESP replies, are implemented only once, by looking for text that
 //! betrays a second implementation.
+//!
+//! `tells_apart(rule, path, bad, good)` asserts that a rule flags the bad sample and accepts the good one.
+//! `hold(rule)` asserts that no file in the repository violates it.
 
 use super::source::File;
 use super::{hold, tells_apart};

@@ -1,4 +1,9 @@
-//! Rules on which paths each module may use.
+//! Checks the architecture's rules on which Rust paths each module may use, for example no I/O in the
+//! protocol cores and no `unsafe` outside three places. Each rule is a function that returns a file's
+//! violations. In their messages, a "room" is a module.
+//!
+//! `tells_apart(rule, path, bad, good)` asserts that a rule flags the bad sample and accepts the good one.
+//! `hold(rule)` asserts that no file in the repository violates it.
 
 use super::source::File;
 use super::{hold, tells_apart};
@@ -125,6 +130,7 @@ fn rule_4_io_does_not_name_wire() {
     hold(the_kernel_knows_no_message);
 }
 
+/// Flags a module of `ROLES` that uses another one.
 fn roles_do_not_meet(file: &File) -> Vec<String> {
     let Some(module) = file.module().filter(|module| ROLES.contains(module)) else { return Vec::new() };
     let other =

@@ -1,6 +1,9 @@
 //! Checks that each of the simulator's property checkers is shown to fail when its property is violated. The
 //! evidence is a deliberate bug that it detects (`tests/canaries/table.rs`), or a unit test that gives the
-//! checker a violating history (`violates`).
+//! checker a violating history (`violates`). The simulator's code checks a property with `hold!` or `fail`.
+//!
+//! `tells_apart(rule, path, bad, good)` asserts that a rule flags the bad sample and accepts the good one.
+//! `hold(rule)` asserts that no file in the repository violates it.
 
 use super::source::{File, root, tree};
 use super::{hold, tells_apart};

@@ -1,10 +1,14 @@
-//! Node code decides by a protocol's capabilities, never by its name.
+//! Checks that node code decides by a protocol's capabilities, never by its name.
+//!
+//! `tells_apart(rule, path, bad, good)` asserts that a rule flags the bad sample and accepts the good one.
+//! `hold(rule)` asserts that no file in the repository violates it.
 
 use super::source::File;
 use super::{hold, tells_apart, tree};
 use quorate_consensus::ProtocolKind;
 
-/// The crates that host protocols. The simulator and the bench have checkers, attacks and baselines for single protocols.
+/// The crates that run protocols, and that the rule covers. The simulator and the bench are exempt, because
+/// they have checkers, attacks and baselines for single protocols.
 const HOSTS: &[&str] = &[
     "src/runtime/",
     "src/resp/",
@@ -21,7 +25,7 @@ const HOSTS: &[&str] = &[
 const MAY_NAME: &[&str] = &[
     // Copies each protocol's own settings out of the configuration.
     "src/runtime/config/protocols.rs",
-    // The simulator's small sizes.
+    // // The small queue sizes that the simulator uses.
     "src/replica/sizes.rs",
     // The attacks of `start --byzantine`.
     "src/replica/byzantine.rs",

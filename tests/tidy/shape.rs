@@ -1,12 +1,16 @@
-//! Limits on the length of files and functions, and text that no file may contain.
+//! Checks the limits on the length of files and functions, that every file has a header, and that no file
+//! contains forbidden text.
+//!
+//! `tells_apart(rule, path, bad, good)` asserts that a rule flags the bad sample and accepts the good one.
+//! `hold(rule)` asserts that no file in the repository violates it.
 
 use super::source::{File, block_end};
 use super::{hold, tells_apart};
 
 const FILE_LINES_MAX: usize = 1000;
 const FUNCTION_LINES_MAX: usize = 70;
-/// Functions that exceed the limit, with their lengths. The list may only shrink: after shortening a
-/// function, lower or remove its row.
+/// Functions that exceed the limit, as (file, function, length in lines). The list may only shrink: after
+/// shortening a function, lower or remove its row.
 const LONGER: &[(&str, &str, usize)] = &[];
 
 fn files_are_about_one_thing(file: &File) -> Vec<String> {

@@ -1,5 +1,5 @@
-//! The input of the rules: source files without comments, strings and tests, and the Rust paths that they
-//! use.
+//! Reads the source tree for the coding rules in `tests/tidy`. It strips comments, strings and unit tests
+//! from each Rust file, and lists the paths that the remaining code uses.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -24,7 +24,8 @@ pub struct File {
     pub path: String,
     /// The unmodified content.
     pub text: String,
-    /// Without comments, contents of strings, and unit tests. Lines keep their numbers.
+    /// The content without comments, contents of strings, and unit tests. Lines keep their numbers. It is
+    /// empty for a file that is not Rust.
     pub code: String,
 }
 
@@ -42,7 +43,8 @@ impl File {
         let module = rest.split_once('/').map(|(module, _)| module).filter(|module| MODULES.contains(module));
         (!is_test).then_some(module.unwrap_or(module_of_crate(package)))
     }
-    /// A path into the workspace as `crate::MODULE::..`, whichever crate it is written in.
+    /// Rewrites a path into the workspace as `crate::MODULE::..`, whichever crate it is written in. For
+    /// example, `quorate_runtime::io::Driver` becomes `crate::io::Driver`.
     fn flattened(&self, name: String) -> String {
         let Some((root, rest)) = name.split_once("::") else { return name };
         let own = self.path.strip_prefix("src/").and_then(|inside| inside.split('/').next());
@@ -56,7 +58,7 @@ impl File {
             format!("crate::{}::{rest}", module_of_crate(package))
         }
     }
-    /// Every path that the code names, whole: `use a::{b, c::d}` is `a::b` and `a::c::d`.
+    /// Returns every path that the code names, in full: `use a::{b, c::d}` gives `a::b` and `a::c::d`.
     pub fn paths(&self) -> Vec<String> {
         let mut names = Vec::new();
         let mut rest = self.code.as_str();

@@ -2,6 +2,8 @@
 
 use std::process::Command;
 
+/// Runs the script on `log`, and returns whether it succeeded and its output. `no_skips` is the value of
+/// `QUORATE_NO_SKIPS`: with `1`, as in CI, a skipped test is a failure.
 fn tally(log: &str, no_skips: &str) -> (bool, String) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, log).unwrap();
@@ -10,6 +12,7 @@ fn tally(log: &str, no_skips: &str) -> (bool, String) {
     (out.status.success(), String::from_utf8(out.stdout).unwrap())
 }
 
+/// Each row has a log with one skipped test or step, and the expected number of passed tests.
 #[test]
 fn a_skip_is_no_pass_and_fails_in_ci() {
     for (log, passed) in [
@@ -28,6 +31,7 @@ fn a_skip_is_no_pass_and_fails_in_ci() {
     }
 }
 
+/// Each row has the end of a log, and a part of the expected verdict.
 #[test]
 fn a_failure_a_crash_and_an_unfinished_log_fail() {
     for (rest, expected) in [

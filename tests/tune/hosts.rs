@@ -1,4 +1,4 @@
-//! Copies of `/sys` and `/proc` for `quorate tune --root`.
+//! Test fixtures for `quorate tune --root`: copies of `/sys` and `/proc` in temporary directories.
 
 use crate::cluster::harness::{Run, quorate};
 use serde_json::Value;
@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 pub struct Tree(tempfile::TempDir);
 
 impl Tree {
+    /// Builds the tree of a virtual machine from `virtual-machine.txt`, whose lines have the form
+    /// `path = one line of that file`.
     pub fn virtual_machine() -> Tree {
         let tree = Tree(tempfile::tempdir().expect("a directory"));
         for line in include_str!("virtual-machine.txt").lines().filter(|line| !line.starts_with('#')) {
@@ -18,8 +20,9 @@ impl Tree {
         tree
     }
 
-    /// The same files, extended to a made-up server: two NUMA nodes of 10 cores whose siblings have adjacent numbers, a card with four
-    /// queues on the first node, and `/var/lib` on a mirror of two partitions.
+    /// Extends that tree to a made-up server. It has two NUMA nodes of 10 cores, whose hyperthread siblings
+    /// have adjacent numbers. Its network card has four queues and is on the first node, and `/var/lib` is on
+    /// a mirror of two disk partitions.
     pub fn server() -> Tree {
         let tree = Tree::virtual_machine();
         tree.put("sys/devices/system/cpu/online", "0-39");
@@ -77,7 +80,7 @@ impl Tree {
         walk(self.0.path()).into_iter().collect()
     }
 
-    /// The exit code, the result and the error of `quorate tune` on this tree.
+    /// Runs `quorate tune` on this tree, and returns the exit code, the JSON output and standard error.
     pub fn tune(&self, line: &str) -> (i32, Value, String) {
         let mut command = quorate();
         command.args(["-o", "json", "tune"]).args(line.split(' ')).arg("--root").arg(self.0.path());

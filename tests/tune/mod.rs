@@ -1,4 +1,9 @@
-//! `quorate tune` on copies of `/sys` and `/proc`. No test changes the machine that runs it.
+//! Tests `quorate tune`, which checks and changes a host's kernel settings ("knobs"), on copies of `/sys` and
+//! `/proc`. No test changes the machine that runs it.
+//!
+//! A `Tree` is such a copy. `host.ok(line)` runs `quorate tune` on it, asserts success and returns the JSON
+//! report. A *profile* is a set of wanted values, and the *placement* is the recommended assignment of the
+//! node's threads to CPUs.
 
 mod hosts;
 
@@ -10,6 +15,7 @@ fn knob<'a>(report: &'a Value, name: &str) -> &'a Value {
     report["knobs"].as_array().expect("a list").iter().find(|knob| knob["name"] == name).expect(name)
 }
 
+/// Returns a knob's status, severity, wanted value and current value, with `-` for a missing field.
 fn row<'a>(report: &'a Value, name: &str) -> [&'a str; 4] {
     ["status", "severity", "wanted", "current"].map(|field| knob(report, name)[field].as_str().unwrap_or("-"))
 }
@@ -133,7 +139,8 @@ fn apply_reaches_the_profile_and_revert_restores_the_first_values() {
     assert_eq!(host.ok("apply --profile latency")["changes"], serde_json::json!([]));
 
     host.put("proc/sys/vm/swappiness", "30");
-    // With three cores for the node, more CPUs near the card do housekeeping than it has queues, so packets are steered.
+    // // The node gets three cores. That leaves more housekeeping CPUs near the network card than the card
+    // has queues, so receive packet steering (RPS) is turned on.
     host.put("sys/devices/system/cpu/isolated", "14-19");
     host.ok("apply --profile throughput");
     host.put("sys/devices/system/cpu/isolated", "");

@@ -1,4 +1,8 @@
-//! Tests the proxy with real sockets.
+//! Tests the fault-injecting TCP proxy with real sockets.
+//!
+//! The test's client plays node 2, and an echo server plays node 1. So the link `2>1` carries the requests,
+//! and `1>2` the replies. A link's *shape* is its latency and faults. A *detour* is a proxy port that one
+//! node dials in place of another node.
 
 use super::control::ask;
 use super::{Pattern, ProxyPort, Relay, RelayOptions, Shape};
@@ -19,6 +23,7 @@ struct Proxy {
     listen: String,
     control: String,
     stop: Arc<AtomicBool>,
+    /// Wakes the proxy's thread, so that it sees `stop`.
     bell: Arc<dyn Doorbell>,
     thread: Option<JoinHandle<()>>,
 }
@@ -44,6 +49,7 @@ impl Proxy {
         Proxy { listen, control, stop, bell, thread: Some(thread) }
     }
 
+    /// Sends a command to the control port, and asserts that it changed at least one link.
     fn set(&self, line: &str) {
         let answer = ask(&self.control, line).unwrap();
         assert!(answer["changed"].as_u64().is_some_and(|count| 0 < count), "{line}: {answer}");

@@ -1,4 +1,9 @@
-//! Tests of the catalog versions that a move (a change of members or keys) produces.
+//! Tests the catalog versions that a *move* (a change of members or keys) produces.
+//!
+//! `Move::begin` gives each affected class a *target* membership (`goal`), and `end_moves` makes the targets
+//! current. A class's *hosts* are the nodes that hold its replicas, and its *placement* has its hosts,
+//! members and target. An *era* is a period between two restarts of a class's groups with a new protocol,
+//! keys or members. `level::GROUPS` is feature level 3, and `level::METERING` is 4.
 
 use super::*;
 use crate::Definition;
@@ -40,16 +45,20 @@ fn genesis() -> Catalog {
     genesis_with(&[])
 }
 
+/// A move that removes the node `from` and adds the node `to` as a voter, in one class or, without `class`,
+/// in the whole cluster.
 fn change(class: Option<&str>, from: Option<u32>, to: Option<u32>) -> Move {
     let (key, nodes) = (to.map(key), NodeSet(!1));
     let to = to.map(|to| (id(to), MemberRole::Voter));
     Move { class: class.map(String::from), from: from.map(id), to, key, nodes, ..Move::default() }
 }
+/// The catalog after all running moves have reached their targets.
 fn ended(catalog: &Catalog) -> Catalog {
     let targets: Vec<_> =
         catalog.moving().map(|(class, placed)| (class.first_group, placed.goal().clone())).collect();
     catalog.end_moves(&targets)
 }
+/// The catalog after `request` has begun and ended.
 fn after(catalog: &Catalog, request: &Move) -> Catalog {
     let begun = request.begin(catalog).unwrap();
     assert_eq!(Catalog::decode(&begun.encode()).as_ref(), Some(&begun));
@@ -58,6 +67,7 @@ fn after(catalog: &Catalog, request: &Move) -> Catalog {
 fn placement(catalog: &Catalog, name: &str) -> Arc<Placement> {
     catalog.placement(catalog.named(name).unwrap())
 }
+/// The hosts of `default`, `chat` and `rules`.
 fn hosts(catalog: &Catalog) -> [Vec<u32>; 3] {
     ["default", "chat", "rules"]
         .map(|name| placement(catalog, name).hosts.iter().map(|host| host.node.get()).collect())
@@ -88,6 +98,8 @@ fn an_added_node_joins_the_default_class_and_becomes_a_client_of_byzantine_class
     assert_eq!((membership.epoch, placement(&added, "chat").current.epoch), (1, 0));
 }
 
+/// The operator signs the target of the PBFT class `rules`, and must not sign a second one for that epoch. So
+/// a second move waits for `rules`, while the Raft class `chat` gets its new target at once.
 #[test]
 fn a_signed_target_is_reached_before_it_gets_another() {
     let begun = change(None, Some(3), Some(6)).begin(&genesis()).unwrap();
@@ -170,6 +182,7 @@ fn forgets_third(state: &mut Members, catalog: &Catalog) -> bool {
     origins.contains(&NodeId(3))
 }
 
+/// A *session* is a group's record of a node's executed batches. Node 66 has the position of node 3.
 #[test]
 fn a_returning_node_keeps_its_sessions_and_a_successor_at_its_position_does_not() {
     let (mut state, mut catalog) = (Members::default(), genesis());
@@ -248,6 +261,7 @@ fn the_stored_form_with_moves_stays_readable_and_no_damage_panics() {
     }
 }
 
+/// To *deal* is to generate a class's threshold keys. `Catalog::decode` refuses a catalog that lacks them.
 #[test]
 fn a_class_with_threshold_keys_is_valid_only_when_dealt_and_each_move_deals_anew() {
     let classes = ["one", "two"].map(|name| definition(name, "honeybadger", Some(&[1, 2, 3, 4])));
@@ -373,6 +387,8 @@ fn a_class_keeps_a_rotated_operator_key_when_its_members_change() {
     );
 }
 
+/// Node 5 is the cluster's witness. Each row has the new class's protocol, the nodes that the user named, the
+/// expected number of witnesses, and whether a warning about redundancy is expected.
 #[test]
 fn a_new_class_gets_the_witness_of_the_cluster_or_a_warning() {
     let nodes = Nodes { version: 0, ids: (1..=5).map(id).collect(), voters: set(&[1, 2, 3, 4]) };

@@ -1,4 +1,5 @@
-//! Tests of placing classes by region, of keeping them there during moves, and of the encoding of regions.
+//! Tests placing classes by region, keeping them there during *moves* (changes of members), and the encoding
+//! of regions.
 
 use super::*;
 use crate::Class;
@@ -15,6 +16,7 @@ fn regions() -> Regions {
     Regions((1..=6).map(NodeId).zip(["a", "a", "b", "b", "c", "c"].map(String::from)).collect())
 }
 
+/// A Raft class with its data in `regions`, and optionally the regions of its witness and of its leader.
 fn definition(regions: &[&str], witness: Option<&str>, leader: Option<&str>) -> Definition {
     let locality = Locality {
         regions: regions.iter().map(|name| name.to_string()).collect(),

@@ -1,4 +1,8 @@
-//! Tests of protocol switches: the catalog versions, the refusals, and the encoding of an era.
+//! Tests switching a class to another protocol: the catalog versions, the refusals, and the encoding.
+//!
+//! An *era* is the period in which a class runs one protocol with one set of keys. Its messages and records
+//! carry the group's id with a *tag* in the top byte. A `Move` is a change of members or keys.
+//! `level::GROUPS` is feature level 3, and `level::METERING` is 4.
 
 use super::*;
 use crate::Definition;
@@ -73,6 +77,8 @@ fn a_class_with_fixed_members_gets_a_new_key_in_an_era_of_its_own() {
     assert_eq!(rekey(9).begin(&ended).unwrap().moving().count(), 0);
 }
 
+/// `ready_marker` is the id under which a replica logs that it is ready to enter an era. It must differ from
+/// the tagged ids of the nearby eras.
 #[test]
 fn the_tag_of_an_era_differs_from_its_neighbours_and_from_none() {
     let group = GroupId(GROUP_IDS_END - 1);

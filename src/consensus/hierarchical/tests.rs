@@ -1,5 +1,9 @@
-//! Tests of a hierarchical core that starts in a later era, after signing keys have changed.
-//! `src/sim/full/directed/regions` tests whole clusters.
+//! Tests one replica of hierarchical consensus that starts in a later era. `src/sim/full/directed/regions`
+//! tests whole clusters.
+//!
+//! Each region runs Raft. Its leader is its *representative*, and runs the region's replica of the *overlay*,
+//! a PBFT group among the regions. An *era* is the period in which the group has one set of signing keys.
+//! `Hierarchical::settle` ends a turn of inputs, and emits the output that has accumulated.
 
 use super::*;
 use crate::bft::Quorum;
@@ -13,9 +17,11 @@ use quorate_core::wire::pbft::{Note, Vote, signed_checkpoint};
 use quorate_core::wire::{Entry, EntryKind, Record};
 
 const GROUP: GroupId = GroupId(2);
+/// The slot and state digest from which the era starts.
 const BASE: Vote = Vote { slot: Slot(1 << 36), digest: Digest([7; 32]) };
 const LATER: Instant = Instant(10_000_000_000);
 
+/// A node's signing key. Generation 0 is its first key, and 1 its second.
 fn key(node: u8, generation: u8) -> SigningKey {
     SigningKey::from_entropy([node + 16 * generation; 32])
 }
@@ -118,6 +124,8 @@ fn a_node_keeps_the_commits_behind_the_state_that_it_fetches_within_a_limit() {
     }
 }
 
+/// The origin's batches are ordered as 3, 1, 2. Batch 3 had no effect, because 1 and 2 were missing. So the
+/// overlay must accept it again, but not batch 2.
 #[test]
 fn a_new_representative_takes_a_batch_again_that_was_ordered_after_a_gap() {
     let out = &mut Outbox::default();

@@ -1,4 +1,6 @@
-//! The encodings of messages, records, steps and proposals, against a fixture.
+//! Tests HoneyBadgerBFT's encodings of messages, log records, steps and proposals: they match the fixture
+//! `formats.hex`, round-trip, and are unique. A *step* is one message within an epoch (one run of the
+//! protocol).
 
 use super::{Bits, Content, Message, Proposal, Shard, Vote};
 use quorate_core::base::hex::to_hex;

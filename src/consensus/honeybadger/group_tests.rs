@@ -1,4 +1,9 @@
-//! Tests of whole replicas on an in-memory network that reorders and loses messages, with logs that lose what is not synced.
+//! Tests groups of HoneyBadgerBFT replicas on an in-memory network that reorders and loses messages, with
+//! logs that lose what is not synced.
+//!
+//! An *epoch* is one run of the protocol, a *step* is one message within it, and a replica keeps at most
+//! `WINDOW` epochs open. A batch's *origin* is its submitter. Nodes have ids from 1, and `at` is a node's
+//! index, from 0.
 
 use super::{HoneyBadger, WINDOW};
 use crate::bft::signed_batch;
@@ -25,6 +30,7 @@ struct Node {
     log: Vec<Record>,
     unsynced: Vec<Record>,
     durable: Ticket,
+    /// The messages that wait for a record to become durable.
     held: Vec<Send>,
     committed: Vec<Entry>,
     clock: Stamp,
@@ -44,6 +50,7 @@ struct Group {
     excluded: Option<NodeId>,
 }
 
+/// The keyring of the node `id` in a group of `n`.
 fn ring(id: NodeId, n: usize) -> Keyring {
     Keyring::modelled(id, (1..=n as u8).map(NodeId).collect())
 }
@@ -85,6 +92,7 @@ impl Node {
 }
 
 impl Group {
+    /// Runs `test` on a new group of `n` nodes, with the simulator's cheap threshold cryptography.
     fn run(n: usize, seed: u64, test: impl FnOnce(&mut Group)) {
         with_stand_in(|| {
             let now = Instant(1);
@@ -95,6 +103,8 @@ impl Group {
         });
     }
 
+    /// Gives one node an input, and puts the messages that it may send on the network. Checks that it never
+    /// sends two different steps for one purpose.
     fn step(&mut self, at: usize, input: Input<Message>) {
         let (now, n, node) = (self.now, self.nodes.len() as u8, &mut self.nodes[at]);
         node.core.step(now, Input::Clock { clock: node.clock }, &mut node.out);
@@ -164,7 +174,7 @@ impl Group {
         true
     }
 
-    /// Runs without any timer.
+    /// Syncs logs and delivers messages until none is left. No timer fires.
     fn drain(&mut self) {
         assert!((0..1_000_000).any(|_| !self.advance()), "the group never becomes idle");
     }

@@ -1,4 +1,8 @@
-//! Tests of whole epochs and single agreements under random schedules, with `f` Byzantine members.
+//! Tests HoneyBadgerBFT's epochs and binary agreements under random schedules, with `f` Byzantine members.
+//!
+//! An *epoch* is one run of the protocol, in which the members agree on a subset of their proposals. A
+//! *shard* here is an erasure-coded fragment of a proposal, and a *share* is a member's part of a threshold
+//! signature or decryption.
 
 use super::agreement::Agreement;
 use super::*;
@@ -174,6 +178,8 @@ fn correct_members_agree_under_each_attack_and_report_it() {
     assert!(faults(Attack::InvalidEchoes).contains(&Violation::InvalidShard));
 }
 
+/// Each row is (sender, proposer, length of the value). The rows have a sender that is no member, a proposer
+/// that is no member, a sender that is not the proposer, and a value that is too long.
 #[test]
 fn a_message_that_names_a_non_member_or_an_oversized_shard_is_reported() {
     let setups = setups(4);
@@ -195,7 +201,8 @@ fn a_message_that_names_a_non_member_or_an_oversized_shard_is_reported() {
     assert_eq!(out.sends, []);
 }
 
-/// Runs one agreement, checks agreement, validity and termination, and returns the highest round.
+/// Runs one binary agreement, checks agreement, validity and termination, and returns the highest round. Bit
+/// `i` of `inputs` is the input of node `i`.
 fn run_agreement(setups: &[Setup], seed: u64, attack: Attack, inputs: u64) -> u8 {
     let mut network = Network::new(seed, setups[0].quorum, attack);
     let input = |setup: &Setup| inputs >> setup.me.0 & 1 == 1;

@@ -1,5 +1,9 @@
-//! Tests of a single Raft core, which compare its outbox with the rules of the thesis. Tests of whole
-//! clusters are in `sim`.
+//! Tests a single Raft core by giving it inputs and comparing its output with the rules of Ongaro's Raft
+//! thesis. Tests of whole clusters are in `sim`.
+//!
+//! The core is node `A`, and the test plays its peers and its disk. A *ticket* is a log record's sequence
+//! number, and a message may wait until a ticket is durable. `Outbox::ships` holds the core's requests for
+//! disk reads. A *canary* is a deliberate bug that a test must detect.
 
 mod deferral;
 mod lease;
@@ -17,37 +21,40 @@ const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 const C: NodeId = NodeId(3);
 
-struct Bed {
+/// The core of node `A`, with its output and its clock.
+struct TestBed {
     raft: Raft,
     out: Outbox,
     now: Instant,
 }
 
-impl Bed {
-    fn of(nodes: u8, options: Options) -> Bed {
+impl TestBed {
+    fn of(nodes: u8, options: Options) -> TestBed {
         let members = (1..=nodes).map(NodeId).collect();
         let raft = Raft::new(Setup { me: A, members, options, seed: 1 }, Instant::ZERO);
         let mut out = Outbox::default();
         out.enter(GROUP_ONE);
-        Bed { raft, out, now: Instant::ZERO }
+        TestBed { raft, out, now: Instant::ZERO }
     }
-    fn follower() -> Bed {
-        Bed::of(3, Options::default())
+    fn follower() -> TestBed {
+        TestBed::of(3, Options::default())
     }
     /// The leader of term 1 in a group of three. Its no-op at slot 1 is durable, and nothing is acknowledged.
-    fn leader(options: Options) -> Bed {
-        Bed::leader_of(3, options)
+    fn leader(options: Options) -> TestBed {
+        TestBed::leader_of(3, options)
     }
     /// Like `leader`, in a group of `nodes` replicas.
-    fn leader_of(nodes: u8, options: Options) -> Bed {
-        let mut bed = Bed::of(nodes, options);
+    fn leader_of(nodes: u8, options: Options) -> TestBed {
+        let mut bed = TestBed::of(nodes, options);
         bed.time_out();
         let voters = || (2..=1 + nodes / 2).map(NodeId);
-        voters()
-            .for_each(|from| bed.hear(from, Message::VoteReply { term: Term(1), granted: true, pre: true }));
+        voters().for_each(|from| {
+            bed.receive(from, Message::VoteReply { term: Term(1), granted: true, pre: true })
+        });
         bed.durable();
-        voters()
-            .for_each(|from| bed.hear(from, Message::VoteReply { term: Term(1), granted: true, pre: false }));
+        voters().for_each(|from| {
+            bed.receive(from, Message::VoteReply { term: Term(1), granted: true, pre: false })
+        });
         bed.durable();
         assert_eq!((bed.raft.role(), bed.raft.last()), (Role::Leader, Slot(1)));
         bed.clear();
@@ -58,18 +65,21 @@ impl Bed {
         self.out.records.clear();
         self.out.commits.clear();
     }
+    /// Gives the core an input, ends its turn, and checks its invariants.
     fn input(&mut self, input: Input<Message>) {
         self.raft.step(self.now, input, &mut self.out);
         self.raft.settle(self.now, &mut self.out);
         self.raft.check();
     }
+    /// Advances the clock to the core's next deadline, and fires the timer.
     fn time_out(&mut self) {
         self.now = self.raft.deadline().unwrap();
         self.input(Input::Timeout);
     }
-    fn hear(&mut self, from: NodeId, message: Message) {
+    fn receive(&mut self, from: NodeId, message: Message) {
         self.input(Input::Receive { from, message });
     }
+    /// Tells the core that all its records so far are durable.
     fn durable(&mut self) {
         let ticket = self.out.last_ticket();
         self.input(Input::Durable { ticket });
@@ -77,13 +87,17 @@ impl Bed {
     fn propose(&mut self, sequence: u64) {
         self.input(Input::Propose { batch: batch(sequence), clock: Stamp(sequence) });
     }
+    /// Delivers a follower's reply that its log matches up to `slot`. `round` is the heartbeat round that it
+    /// confirms for reads.
     fn acknowledge(&mut self, from: NodeId, slot: u64, round: u64) {
         let outcome = AppendOutcome::Matched { slot: Slot(slot) };
-        self.hear(from, Message::AppendReply { term: self.raft.term(), outcome, round });
+        self.receive(from, Message::AppendReply { term: self.raft.term(), outcome, round });
     }
+    /// Delivers an append from the leader `B` of `term`. `prev` is the (slot, term) of the preceding entry,
+    /// and `terms` has the term of each new entry.
     fn append(&mut self, term: u64, prev: (u64, u64), commit: u64, terms: &[u64]) {
         let entries = (prev.0 + 1..).zip(terms).map(|(slot, term)| entry(*term, slot)).collect();
-        self.hear(B, append_message(term, prev, commit, entries));
+        self.receive(B, append_message(term, prev, commit, entries));
     }
     /// The messages sent since the last call, each with the log write (ticket) that it waits for.
     fn sent(&mut self) -> Vec<(Option<Ticket>, NodeId, Message)> {
@@ -98,9 +112,11 @@ impl Bed {
         };
         self.out.sends.drain(..).map(one).collect()
     }
+    /// The slots committed since the last call.
     fn committed(&mut self) -> Vec<u64> {
         self.out.commits.drain(..).map(|c| c.entry.slot.0).collect()
     }
+    /// The term of each entry in the log.
     fn terms(&self) -> Vec<u64> {
         (1..=self.raft.last().0).map(|s| self.raft.log().term_at(Slot(s)).unwrap().0).collect()
     }
@@ -123,9 +139,11 @@ fn snapshot_chunk(offset: u64, total: u64, body: &'static [u8]) -> Message {
     let body = Body::new(Bytes::from_static(body));
     Message::Chunk { term: Term(2), slot: Slot(3), slot_term: Term(2), stamp: Stamp(3), offset, total, body }
 }
+/// A follower's reply that its log matches up to `slot`.
 fn reply(term: u64, slot: u64) -> Message {
     Message::AppendReply { term: Term(term), outcome: AppendOutcome::Matched { slot: Slot(slot) }, round: 0 }
 }
+/// The slots of an append's entries.
 fn entries_of(message: &Message) -> Vec<u64> {
     match message {
         Message::Append { entries, .. } => entries.iter().map(|e| e.slot.0).collect(),
@@ -135,7 +153,7 @@ fn entries_of(message: &Message) -> Vec<u64> {
 
 #[test]
 fn a_leader_counts_its_own_copy_only_when_it_is_durable() {
-    let mut bed = Bed::leader(Options::default());
+    let mut bed = TestBed::leader(Options::default());
     bed.acknowledge(B, 1, 0);
     assert_eq!(bed.committed(), [1]);
     bed.propose(1);
@@ -147,13 +165,13 @@ fn a_leader_counts_its_own_copy_only_when_it_is_durable() {
 
 #[test]
 fn an_entry_of_an_older_term_does_not_commit_by_being_counted() {
-    let mut bed = Bed::follower();
+    let mut bed = TestBed::follower();
     bed.append(1, (0, 0), 0, &[1]);
     bed.durable();
     bed.time_out();
-    bed.hear(C, Message::VoteReply { term: Term(2), granted: true, pre: true });
+    bed.receive(C, Message::VoteReply { term: Term(2), granted: true, pre: true });
     bed.durable();
-    bed.hear(C, Message::VoteReply { term: Term(2), granted: true, pre: false });
+    bed.receive(C, Message::VoteReply { term: Term(2), granted: true, pre: false });
     bed.durable();
     assert_eq!(bed.terms(), [1, 2]);
     bed.acknowledge(C, 1, 0);
@@ -164,7 +182,7 @@ fn an_entry_of_an_older_term_does_not_commit_by_being_counted() {
 
 #[test]
 fn an_acknowledgement_waits_for_its_write_and_a_heartbeat_does_not() {
-    let mut bed = Bed::follower();
+    let mut bed = TestBed::follower();
     bed.append(1, (0, 0), 0, &[1]);
     bed.durable();
     bed.sent();
@@ -181,7 +199,7 @@ fn an_acknowledgement_waits_for_its_write_and_a_heartbeat_does_not() {
 
 #[test]
 fn a_follower_commits_only_entries_known_to_match() {
-    let mut bed = Bed::follower();
+    let mut bed = TestBed::follower();
     bed.append(1, (0, 0), 0, &[1, 1, 1]);
     // The leader of term 2 confirms only slot 1. Its entries at slots 2 and 3 may differ from the follower's.
     bed.append(2, (1, 1), 3, &[]);
@@ -192,7 +210,7 @@ fn a_follower_commits_only_entries_known_to_match() {
 
 #[test]
 fn a_late_shorter_append_removes_nothing() {
-    let mut bed = Bed::follower();
+    let mut bed = TestBed::follower();
     bed.append(1, (0, 0), 0, &[1, 1, 1]);
     bed.append(1, (0, 0), 0, &[1]);
     assert_eq!(bed.terms(), [1, 1, 1]);
@@ -201,7 +219,7 @@ fn a_late_shorter_append_removes_nothing() {
 
 #[test]
 fn a_conflict_is_searched_for_a_term_at_a_time() {
-    let mut bed = Bed::follower();
+    let mut bed = TestBed::follower();
     bed.append(4, (0, 0), 0, &[1, 1, 2, 2, 4, 4]);
     bed.durable();
     bed.sent();
@@ -216,14 +234,14 @@ fn a_conflict_is_searched_for_a_term_at_a_time() {
 
 #[test]
 fn a_lost_append_is_found_by_one_probe_and_resent_once() {
-    let mut bed = Bed::leader(Options { max_log_entries_per_append: 1, ..Options::default() });
+    let mut bed = TestBed::leader(Options { max_log_entries_per_append: 1, ..Options::default() });
     bed.acknowledge(B, 1, 0);
     (1..=3).for_each(|sequence| bed.propose(sequence));
     bed.clear();
     // Slot 2 was lost: 3 and 4 do not match.
     for prev in [2, 3] {
         let outcome = AppendOutcome::Conflict { prev_slot: Slot(prev), slot: Slot(1), term: Term(1) };
-        bed.hear(B, Message::AppendReply { term: Term(1), outcome, round: 0 });
+        bed.receive(B, Message::AppendReply { term: Term(1), outcome, round: 0 });
     }
     let asked = bed.sent();
     assert_eq!(asked.len(), 1, "the second answer says nothing new: {asked:?}");
@@ -237,10 +255,10 @@ fn a_lost_append_is_found_by_one_probe_and_resent_once() {
 
 #[test]
 fn a_late_acknowledgement_does_not_answer_a_probe() {
-    let (mut bed, peer) = (Bed::leader(Options::default()), NodeId(2));
+    let (mut bed, peer) = (TestBed::leader(Options::default()), NodeId(2));
     (1..=4).for_each(|sequence| bed.propose(sequence));
     let outcome = AppendOutcome::Conflict { prev_slot: Slot(4), slot: Slot(3), term: Term(1) };
-    bed.hear(peer, Message::AppendReply { term: Term(1), outcome, round: 0 });
+    bed.receive(peer, Message::AppendReply { term: Term(1), outcome, round: 0 });
     bed.sent();
     for (slot, resent) in [(2, vec![]), (3, vec![4, 5])] {
         bed.acknowledge(peer, slot, 0);
@@ -252,7 +270,7 @@ fn a_late_acknowledgement_does_not_answer_a_probe() {
 #[test]
 fn the_window_bounds_appends_in_flight_but_not_heartbeats() {
     let options = Options { max_log_entries_per_append: 1, window_appends_max: 2, ..Options::default() };
-    let mut bed = Bed::leader(options);
+    let mut bed = TestBed::leader(options);
     bed.clear();
     (1..=5).for_each(|sequence| bed.propose(sequence));
     let to_b = |sent: Vec<(Option<Ticket>, NodeId, Message)>| {
@@ -267,7 +285,7 @@ fn the_window_bounds_appends_in_flight_but_not_heartbeats() {
     assert!(matches!(sent[0], Message::Heartbeat { term: Term(1), commit: Slot(0), round: 0 }), "{sent:?}");
     assert!(matches!(&sent[1], Message::Append { prev_slot: Slot(2), entries, .. } if entries.is_empty()));
     assert_eq!(sent.len(), 2);
-    bed.hear(B, Message::HeartbeatReply { term: Term(1), round: 0, lags: false });
+    bed.receive(B, Message::HeartbeatReply { term: Term(1), round: 0, lags: false });
     assert!(bed.sent().is_empty(), "it acknowledges no entry");
     bed.acknowledge(B, 2, 0);
     assert_eq!(to_b(bed.sent()), [3, 4]);
@@ -277,11 +295,11 @@ fn the_window_bounds_appends_in_flight_but_not_heartbeats() {
 fn a_heartbeat_that_overtakes_appends_truncates_nothing_and_commits_only_matched_entries() {
     // Three entries from an old leader, which the new leader has not confirmed yet.
     let overtaken = || {
-        let mut bed = Bed::follower();
+        let mut bed = TestBed::follower();
         bed.append(1, (0, 0), 0, &[1, 1, 1]);
         bed.durable();
         bed.clear();
-        bed.hear(C, Message::Heartbeat { term: Term(2), commit: Slot(2), round: 0 });
+        bed.receive(C, Message::Heartbeat { term: Term(2), commit: Slot(2), round: 0 });
         bed
     };
     let mut bed = overtaken();
@@ -290,13 +308,13 @@ fn a_heartbeat_that_overtakes_appends_truncates_nothing_and_commits_only_matched
     let beat = |commit| Message::Heartbeat { term: Term(2), commit: Slot(commit), round: 4 };
     let append = |prev, entries| append_message(2, prev, 0, entries);
     bed.clear();
-    bed.hear(C, append((1, 1), vec![entry(2, 2)]));
-    bed.hear(C, beat(2));
+    bed.receive(C, append((1, 1), vec![entry(2, 2)]));
+    bed.receive(C, beat(2));
     assert_eq!((bed.terms(), bed.committed()), (vec![1, 2], vec![1, 2]));
     let answer = Message::HeartbeatReply { term: Term(2), round: 4, lags: false };
     assert!(bed.sent().iter().any(|(after, to, m)| (*after, *to) == (None, C) && *m == answer));
     // A deposed leader's heartbeat is answered with the new term, and changes nothing.
-    bed.hear(B, Message::Heartbeat { term: Term(1), commit: Slot(2), round: 9 });
+    bed.receive(B, Message::Heartbeat { term: Term(1), commit: Slot(2), round: 9 });
     assert_eq!(bed.sent(), [(None, B, Message::HeartbeatReply { term: Term(2), round: 0, lags: false })]);
     #[cfg(feature = "canaries")]
     {
@@ -307,7 +325,7 @@ fn a_heartbeat_that_overtakes_appends_truncates_nothing_and_commits_only_matched
 
 #[test]
 fn reads_of_one_turn_share_a_round_and_wait_for_a_commit_in_the_current_term() {
-    let mut bed = Bed::leader(Options::default());
+    let mut bed = TestBed::leader(Options::default());
     bed.input(Input::Read { id: 1 });
     assert!(bed.sent().is_empty() && bed.out.reads.is_empty(), "the commit index is not known yet");
     bed.raft.step(bed.now, Input::Read { id: 2 }, &mut bed.out);
@@ -322,7 +340,7 @@ fn reads_of_one_turn_share_a_round_and_wait_for_a_commit_in_the_current_term() {
 
 #[test]
 fn a_leader_that_hears_no_majority_steps_down_and_refuses_its_reads() {
-    let mut bed = Bed::leader(Options::default());
+    let mut bed = TestBed::leader(Options::default());
     bed.acknowledge(B, 1, 0);
     bed.input(Input::Read { id: 7 });
     while bed.raft.is_leader() {
@@ -340,7 +358,7 @@ fn evicted_entries_are_read_from_disk_and_compacted_ones_are_sent_as_a_snapshot(
         max_log_entries_per_append: 3,
         ..Options::default()
     };
-    let mut bed = Bed::leader(options);
+    let mut bed = TestBed::leader(options);
     (1..=9).for_each(|sequence| bed.propose(sequence));
     bed.durable();
     bed.acknowledge(B, 10, 0);
@@ -351,7 +369,7 @@ fn evicted_entries_are_read_from_disk_and_compacted_ones_are_sent_as_a_snapshot(
     // C has lost everything but slot 3.
     bed.input(Input::Lost { peer: C });
     let outcome = AppendOutcome::Conflict { prev_slot: Slot(10), slot: Slot(3), term: Term(1) };
-    bed.hear(C, Message::AppendReply { term: Term(1), outcome, round: 0 });
+    bed.receive(C, Message::AppendReply { term: Term(1), outcome, round: 0 });
     bed.acknowledge(C, 3, 0);
     let ship = bed.out.ships.pop().unwrap();
     assert_eq!(ship.fetch, Fetch::Entries { from: Slot(4), count: 3, bytes: 1 << 20 });
@@ -375,13 +393,13 @@ fn evicted_entries_are_read_from_disk_and_compacted_ones_are_sent_as_a_snapshot(
     bed.clear();
     bed.input(Input::Fetched { job: ship.job, found: chunk });
     assert!(matches!(bed.sent()[..], [(None, C, Message::Chunk { slot: Slot(9), total: 5, .. })]));
-    bed.hear(C, Message::ChunkReply { term: Term(1), slot: Slot(9), next: 5, installed: true });
+    bed.receive(C, Message::ChunkReply { term: Term(1), slot: Slot(9), next: 5, installed: true });
     assert_eq!(bed.sent().iter().flat_map(|(_, _, m)| entries_of(m)).collect::<Vec<_>>(), [10]);
 }
 
 #[test]
 fn the_snapshot_after_a_trim_logs_the_compaction_point_even_if_unchanged() {
-    let mut bed = Bed::leader(Options { trailing_entries: 2, ..Options::default() });
+    let mut bed = TestBed::leader(Options { trailing_entries: 2, ..Options::default() });
     (1..=9).for_each(|sequence| bed.propose(sequence));
     bed.durable();
     bed.acknowledge(B, 10, 0);
@@ -403,7 +421,7 @@ fn chunks_in_flight_to_all_followers_are_bounded_and_none_starves() {
         in_flight_chunk_bytes_max: 4,
         ..Options::default()
     };
-    let mut bed = Bed::leader_of(5, options);
+    let mut bed = TestBed::leader_of(5, options);
     (1..=9).for_each(|sequence| bed.propose(sequence));
     bed.durable();
     bed.acknowledge(B, 10, 0);
@@ -414,9 +432,9 @@ fn chunks_in_flight_to_all_followers_are_bounded_and_none_starves() {
     for peer in [D, E] {
         bed.input(Input::Lost { peer });
         let outcome = AppendOutcome::Conflict { prev_slot: Slot(10), slot: Slot(1), term: Term(1) };
-        bed.hear(peer, Message::AppendReply { term: Term(1), outcome, round: 0 });
+        bed.receive(peer, Message::AppendReply { term: Term(1), outcome, round: 0 });
     }
-    let asked = |bed: &mut Bed| -> Vec<_> {
+    let asked = |bed: &mut TestBed| -> Vec<_> {
         let offset =
             |fetch| if let Fetch::Chunk { offset, .. } = fetch { offset } else { panic!("{fetch:?}") };
         bed.out.ships.drain(..).map(|ship| (ship.job, offset(ship.fetch))).collect()
@@ -436,7 +454,7 @@ fn chunks_in_flight_to_all_followers_are_bounded_and_none_starves() {
         bed.sent().into_iter().filter(|(.., m)| matches!(m, Message::Chunk { .. })).map(|s| s.1).collect();
     assert_eq!(to, [D, E]);
     assert_eq!(asked(&mut bed), [], "four bytes are on their way to each");
-    bed.hear(E, Message::ChunkReply { term: Term(1), slot: Slot(9), next: 4, installed: false });
+    bed.receive(E, Message::ChunkReply { term: Term(1), slot: Slot(9), next: 4, installed: false });
     let more = asked(&mut bed);
     assert_eq!(
         more.iter().map(|(_, offset)| *offset).collect::<Vec<_>>(),
@@ -448,12 +466,12 @@ fn chunks_in_flight_to_all_followers_are_bounded_and_none_starves() {
 #[test]
 fn a_snapshot_replaces_a_conflicting_log_and_keeps_a_matching_one() {
     for (terms, reset) in [(vec![1, 1, 1, 1], true), (vec![1, 1, 2, 2], false)] {
-        let mut bed = Bed::follower();
+        let mut bed = TestBed::follower();
         bed.append(2, (0, 0), 1, &terms);
         let chunk = |offset, body: &'static [u8]| snapshot_chunk(offset, 4, body);
-        bed.hear(B, chunk(0, b"ab"));
-        bed.hear(B, chunk(0, b"ab"));
-        bed.hear(B, chunk(2, b"cd"));
+        bed.receive(B, chunk(0, b"ab"));
+        bed.receive(B, chunk(0, b"ab"));
+        bed.receive(B, chunk(2, b"cd"));
         assert_eq!(bed.out.installs.iter().map(|i| i.offset).collect::<Vec<_>>(), [0, 2]);
         bed.input(Input::Installed {
             slot: Slot(3),
@@ -472,9 +490,9 @@ fn a_snapshot_replaces_a_conflicting_log_and_keeps_a_matching_one() {
 
 #[test]
 fn chunks_that_did_not_reach_the_disk_are_requested_again() {
-    let mut bed = Bed::follower();
+    let mut bed = TestBed::follower();
     let chunk = |offset| snapshot_chunk(offset, 6, b"ab");
-    [0, 2, 4].into_iter().for_each(|offset| bed.hear(B, chunk(offset)));
+    [0, 2, 4].into_iter().for_each(|offset| bed.receive(B, chunk(offset)));
     bed.clear();
     for next in [2, 0] {
         bed.input(Input::Rewound { slot: Slot(9), next });
@@ -484,7 +502,7 @@ fn chunks_that_did_not_reach_the_disk_are_requested_again() {
         let sent: Vec<_> = bed.sent().into_iter().map(|(_, to, message)| (to, message)).collect();
         assert_eq!(sent, [(B, asked)]);
     }
-    [4, 0, 2, 4].into_iter().for_each(|offset| bed.hear(B, chunk(offset)));
+    [4, 0, 2, 4].into_iter().for_each(|offset| bed.receive(B, chunk(offset)));
     assert_eq!(bed.out.installs.iter().map(|i| i.offset).collect::<Vec<_>>(), [0, 2, 4, 0, 2, 4]);
 }
 
@@ -538,7 +556,7 @@ fn no_peer_message_makes_a_core_panic() {
     let mut prng = Prng::from_seed(7);
     let mut faults: Vec<Fault> = Vec::new();
     for round in 0..300u64 {
-        let mut bed = if round % 2 == 0 { Bed::follower() } else { Bed::leader(Options::default()) };
+        let mut bed = if round % 2 == 0 { TestBed::follower() } else { TestBed::leader(Options::default()) };
         bed.append(1, (0, 0), 1, &[1, 1]);
         for _ in 0..40 {
             let mut n = || match prng.below(8) {
@@ -591,7 +609,7 @@ fn no_peer_message_makes_a_core_panic() {
                 Message::TimeoutNow { term: Term(n()) },
             ];
             let from = NodeId(prng.below(5) as u8);
-            bed.hear(from, messages[prng.below(10) as usize].clone());
+            bed.receive(from, messages[prng.below(10) as usize].clone());
             bed.durable();
         }
         faults.append(&mut bed.out.faults);
@@ -603,14 +621,14 @@ fn no_peer_message_makes_a_core_panic() {
 
 /// A follower whose log on disk is longer than its cache. The entries from slot 1 on have `terms`, and the
 /// snapshot is at `snapshot`.
-fn recovered(snapshot: Mark, terms: &[u64]) -> Bed {
+fn recovered(snapshot: Mark, terms: &[u64]) -> TestBed {
     let options = Options {
         unapplied_entries_max: 2,
         cache_entries_max: 2,
         catch_up_entries_max: 3,
         ..Options::default()
     };
-    let mut bed = Bed::of(3, options.clone());
+    let mut bed = TestBed::of(3, options.clone());
     let mut replay = Replay::new(&options);
     for (term, slot) in terms.iter().zip(1..) {
         replay.record(Record::Entry { group: GROUP_ONE, entry: entry(*term, slot) }).unwrap();
@@ -623,7 +641,7 @@ fn recovered(snapshot: Mark, terms: &[u64]) -> Bed {
     bed
 }
 
-impl Bed {
+impl TestBed {
     /// The disk reads requested since the last call, each with its first slot and count.
     fn fetches(&mut self) -> Vec<(JobId, u64, usize)> {
         let ships = self.out.ships.drain(..).map(|ship| match ship.fetch {
@@ -632,6 +650,7 @@ impl Bed {
         });
         ships.collect()
     }
+    /// Answers a disk read with entries, each given as (term, slot).
     fn fetched(&mut self, job: JobId, entries: &[(u64, u64)]) {
         let found = Fetched::Entries(entries.iter().map(|(term, slot)| entry(*term, *slot)).collect());
         self.input(Input::Fetched { job, found });
@@ -717,7 +736,7 @@ fn a_later_compaction_record_explains_a_gap_before_the_first_entry() {
 
 #[test]
 fn operators_are_told_why_there_is_no_leader() {
-    let cause = |bed: &Bed| bed.raft.standing().cause;
+    let cause = |bed: &TestBed| bed.raft.standing().cause;
     let heartbeat = |term| Message::Heartbeat { term: Term(term), commit: Slot::ZERO, round: 0 };
     let vote = |term, transfer| Message::Vote {
         term: Term(term),
@@ -726,27 +745,27 @@ fn operators_are_told_why_there_is_no_leader() {
         pre: false,
         transfer,
     };
-    let mut bed = Bed::follower();
+    let mut bed = TestBed::follower();
     assert_eq!(cause(&bed), Cause::Start);
-    bed.hear(B, heartbeat(1));
-    bed.hear(C, vote(2, true));
+    bed.receive(B, heartbeat(1));
+    bed.receive(C, vote(2, true));
     assert_eq!(
         (cause(&bed), bed.raft.standing().elections),
         (Cause::HandedOver, 0),
         "who votes does not stand"
     );
     bed.now = bed.raft.deadline().unwrap();
-    bed.hear(C, vote(3, false));
+    bed.receive(C, vote(3, false));
     assert_eq!(cause(&bed), Cause::LaterTerm);
     bed.time_out();
     assert_eq!(cause(&bed), Cause::Silence);
 
-    let mut target = Bed::follower();
-    target.hear(B, heartbeat(1));
-    target.hear(B, Message::TimeoutNow { term: Term(1) });
+    let mut target = TestBed::follower();
+    target.receive(B, heartbeat(1));
+    target.receive(B, Message::TimeoutNow { term: Term(1) });
     assert_eq!((cause(&target), target.raft.standing().elections), (Cause::HandedOver, 1));
 
-    let mut alone = Bed::leader(Options::default());
+    let mut alone = TestBed::leader(Options::default());
     for _ in 0..1000 {
         alone.now = alone.raft.deadline().unwrap();
         alone.input(Input::Timeout);
@@ -757,6 +776,7 @@ fn operators_are_told_why_there_is_no_leader() {
     assert_eq!(cause(&alone), Cause::Doubt);
 }
 
+/// The reply by which a follower reports lost entries. Its log ends at the slot `last`, in `term`.
 fn loss(last: u64, term: u64) -> Message {
     let outcome = AppendOutcome::Conflict { prev_slot: Slot::ZERO, slot: Slot(last), term: Term(term) };
     Message::AppendReply { term: Term(2), outcome, round: 0 }
@@ -764,21 +784,21 @@ fn loss(last: u64, term: u64) -> Message {
 
 #[test]
 fn a_follower_that_lost_acknowledged_entries_reports_it_and_abstains_until_it_has_them_again() {
-    // // The follower's log is either too short, or long enough but from an older term.
+    // The follower's log is either too short, or long enough but from an older term.
     for held in [1, 3] {
-        let mut bed = Bed::follower();
+        let mut bed = TestBed::follower();
         bed.append(1, (0, 0), 0, &vec![1; held]);
-        bed.hear(B, Message::Heartbeat { term: Term(2), commit: Slot::ZERO, round: 0 });
+        bed.receive(B, Message::Heartbeat { term: Term(2), commit: Slot::ZERO, round: 0 });
         bed.durable();
-        bed.hear(B, Message::Heartbeat { term: Term(2), commit: Slot(3), round: 0 });
+        bed.receive(B, Message::Heartbeat { term: Term(2), commit: Slot(3), round: 0 });
         bed.append(2, (3, 2), 3, &[]);
         assert!(bed.sent().contains(&(None, B, loss(held as u64, 1))) && bed.raft.has_lost_entries());
 
-        let would_vote = |bed: &mut Bed, last| {
+        let would_vote = |bed: &mut TestBed, last| {
             bed.time_out();
             let stands = bed.raft.role() == Role::PreCandidate;
             let (last_slot, last_term) = (Slot(last), Term(2));
-            bed.hear(C, Message::Vote { term: Term(3), last_slot, last_term, pre: true, transfer: false });
+            bed.receive(C, Message::Vote { term: Term(3), last_slot, last_term, pre: true, transfer: false });
             (stands, bed.sent().iter().any(|(.., m)| matches!(m, Message::VoteReply { granted: true, .. })))
         };
         assert_eq!(would_vote(&mut bed, 2), (false, false));
@@ -791,13 +811,13 @@ fn a_follower_that_lost_acknowledged_entries_reports_it_and_abstains_until_it_ha
 
 #[test]
 fn a_leader_resends_entries_that_a_follower_has_lost() {
-    let mut bed = Bed::leader(Options::default());
+    let mut bed = TestBed::leader(Options::default());
     (1..=2).for_each(|sequence| bed.propose(sequence));
     bed.durable();
     bed.acknowledge(B, 3, 0);
     bed.clear();
     let outcome = AppendOutcome::Conflict { prev_slot: Slot::ZERO, slot: Slot(1), term: Term(1) };
-    bed.hear(B, Message::AppendReply { term: Term(1), outcome, round: 0 });
+    bed.receive(B, Message::AppendReply { term: Term(1), outcome, round: 0 });
     bed.acknowledge(B, 1, 0);
     let is_again =
         |m: &Message| matches!(m, Message::Append { prev_slot: Slot(1), entries, .. } if entries.len() == 2);
@@ -805,6 +825,8 @@ fn a_leader_resends_entries_that_a_follower_has_lost() {
     assert_eq!(bed.raft.commit(), Slot(3));
 }
 
+/// Each row has the size of an entry, and how many of 1,000 configured entries are kept behind a snapshot of
+/// 1 GiB and behind an empty one.
 #[test]
 fn fewer_large_entries_trail_a_snapshot() {
     for (bytes, trailing, behind_short) in [(8, 1000, 1000), (256 << 10, 1000, 125), (1 << 20, 250, 33)] {

@@ -129,7 +129,7 @@ fn an_upload_has_the_checksum_that_object_lock_demands() {
 }
 
 #[test]
-fn a_list_is_read_in_any_dialect_and_is_whole_or_fails() {
+fn a_listing_accepts_other_vendors_xml_and_is_complete_or_fails() {
     let list = |first: &'static str, status| {
         let last = "<R><Contents><Key>p/log/3</Key></Contents><IsTruncated>false</IsTruncated></R>";
         let store = Mock::new(move |request| match request.contains("continuation-token=a%2Bb%3D&") {
@@ -149,6 +149,7 @@ fn a_list_is_read_in_any_dialect_and_is_whole_or_fails() {
     }
 }
 
+/// Each row has the store's answer, and the kind and text of the expected error.
 #[test]
 fn an_error_quotes_the_store_and_only_a_missing_key_is_not_found() {
     for (answer, kind, said) in [
@@ -184,6 +185,8 @@ fn long_retries_outlast_the_throttling_at_which_a_node_gives_up() {
     assert!(reports.try_recv().unwrap().contains("SlowDown"));
 }
 
+/// Each row has the bucket's address, environment variables, and the key id and region that must be used (or
+/// the error).
 #[test]
 fn variables_and_profiles_choose_the_keys_the_region_and_the_endpoint() {
     let (scratch, store) = (Scratch::new("s3-profiles"), Mock::new(echo));
@@ -352,6 +355,7 @@ fn a_store_with_a_private_ca_is_reached_through_the_proxy() {
     assert!(store.requests().is_empty());
 }
 
+/// Each row has the proxy variable, the value of `NO_PROXY`, and whether the request bypasses the proxy.
 #[test]
 fn a_proxy_is_used_only_for_its_scheme_and_not_for_exempt_hosts() {
     let (proxy, store) = (Mock::new(|_| (403, String::new())), Mock::new(echo));

@@ -1,4 +1,8 @@
-//! Tests the applier with a small state machine, a counter.
+//! Tests the `Applier`, which applies committed entries to a state machine, here a counter: exactly-once
+//! execution, snapshots, digests, membership changes, and votes on the feature level and the memory quota.
+//!
+//! An *origin* is the submitter of a batch: one front end (`lane`) in one run (`boot`) of a node or client.
+//! Its *session* records which of its numbered batches have been applied.
 
 use super::*;
 use crate::base::{Body, GROUP_ONE, NodeId, NodeSet, Term};
@@ -48,11 +52,14 @@ fn next_entry(replica: &Replica, origin: Origin, sequence: u64, body: &[u8]) -> 
     Entry { term, slot, stamp, kind, origin, sequence, min_pending: 1, body, ..Entry::default() }
 }
 
+/// Applies the batch `sequence` of `origin` in the next slot. Returns whether it was admitted, and the reply:
+/// `[sum, feature level]`.
 fn send(replica: &mut Replica, origin: Origin, sequence: u64, body: &[u8]) -> (Admission, Vec<u8>) {
     let (entry, mut replies) = (next_entry(replica, origin, sequence, body), Replies::default());
     (replica.apply(&entry, Some(&mut replies)), replies.bytes)
 }
 
+/// Applies the vote of the node `voter` for the feature level `level`.
 fn vote(replica: &mut Replica, voter: u8, level: u64) {
     let vote = Vote { voter: NodeId(voter), level, excused: NodeSet::default(), serial: 0 };
     let entry =
@@ -67,6 +74,7 @@ fn sum(replica: &mut Replica) -> u8 {
     replies.bytes[0]
 }
 
+/// Finishes the snapshot that was begun, and returns its bytes.
 fn take_chunks(replica: &mut Replica) -> Vec<u8> {
     while !replica.snapshot_step(1) {}
     let bytes = std::iter::from_fn(|| replica.snapshot_chunk()).flatten().collect();
@@ -179,6 +187,9 @@ fn the_level_rises_with_the_last_vote_and_survives_a_snapshot() {
     assert_eq!(send(&mut copy_of(&mut source), NODE, 3, b"x").1, [3, 2]);
 }
 
+/// The group has four members, so two equal votes set the quota. Votes count from feature level 4 on: `old`
+/// is at level 3, and `new` at level 4. Each vote is (voter, version, MiB), and `in_force` is the quota in
+/// MiB after each. Node 64 is no member.
 #[test]
 fn a_quota_needs_equal_votes_of_a_third_of_the_members_and_survives_a_snapshot() {
     use quota::Quota;

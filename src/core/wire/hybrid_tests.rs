@@ -1,4 +1,5 @@
-//! The encodings that only a post-quantum cluster uses.
+//! Tests the encodings that only a post-quantum cluster uses, against the fixture `hybrid.hex`. A
+//! *cosignature* is the post-quantum signature that accompanies an Ed25519 signature.
 
 use super::frame::Priority;
 use super::hello::Packet;
@@ -12,6 +13,7 @@ use crate::base::hex::to_hex;
 use crate::base::{Body, Digest, GROUP_ONE, NodeId, Slot, View};
 use crate::crypto::{COSIGNATURE_BYTES, Cosignature, DirectionKeys, HybridSignature, Signature};
 
+/// One message of each kind that carries cosignatures.
 fn messages() -> Vec<Message> {
     let (vote, signature) = (Vote { slot: Slot(8), digest: Digest([7; 32]) }, Signature([5; 64]));
     let cosignature = || Cosignature::from_bytes(&[6; COSIGNATURE_BYTES]).unwrap();

@@ -1,5 +1,9 @@
-//! Property tests of frames and records: encodings round-trip, altered bytes are rejected, and no input
-//! panics.
+//! Tests the frames that carry messages between peers, and the records of the log: encodings round-trip,
+//! altered bytes are rejected, and no input causes a panic.
+//!
+//! A `Sealer` packs messages into a frame and authenticates (*seals*) it. An `Opener` verifies and unpacks
+//! (*opens*) it. A *body* is a message's payload, which travels after the headers. The first half of the file
+//! defines proptest's generators of messages and records.
 
 use super::frame::{
     BODIES_MAX, FRAME_BYTES_AIM, FRAME_BYTES_MAX, FrameError, HEADER_BYTES, MESSAGES_MAX, Priority,
@@ -20,11 +24,13 @@ use proptest::prelude::*;
 
 const SELF: NodeId = NodeId(3);
 
-fn ends(encrypt: bool) -> (Sealer, Opener) {
+/// The sending and the receiving end of one connection.
+fn connection_ends(encrypt: bool) -> (Sealer, Opener) {
     let keys = || DirectionKeys::derive(&[7; 32], encrypt);
     (Sealer::new(SELF, keys()), Opener::new(SELF, keys()))
 }
 
+/// The bytes of a sealed frame, in one buffer.
 fn joined(sealed: &Sealed) -> Vec<u8> {
     let bytes = sealed.parts.concat();
     assert_eq!(bytes.len(), sealed.bytes);
@@ -38,6 +44,7 @@ fn body() -> impl Strategy<Value = Body> {
     ]
 }
 
+/// Generates a body that is not empty.
 fn filled() -> impl Strategy<Value = Body> {
     prop::collection::vec(any::<u8>(), 1..200).prop_map(|v| Body::new(v.into()))
 }
@@ -415,7 +422,7 @@ proptest! {
 
     #[test]
     fn a_sealed_frame_opens_to_the_same_messages(messages in messages(), encrypt: bool, misaligned: bool) {
-        let (mut sealer, mut opener) = ends(encrypt);
+        let (mut sealer, mut opener) = connection_ends(encrypt);
         let frame = joined(&sealed(&mut sealer, Priority::Bulk, &messages));
         let frame = if misaligned { Bytes::from([&[0], &frame[..]].concat()).slice(1..) } else { frame.into() };
         let mut out = Vec::new();
@@ -429,7 +436,7 @@ proptest! {
     fn a_flipped_bit_anywhere_is_refused_and_leaves_nothing(
         messages in messages(), encrypt: bool, place: prop::sample::Index, bit in 0..8u32,
     ) {
-        let (mut sealer, mut opener) = ends(encrypt);
+        let (mut sealer, mut opener) = connection_ends(encrypt);
         let mut frame = joined(&sealed(&mut sealer, Priority::Urgent, &messages));
         let place = place.index(frame.len());
         frame[place] ^= 1 << bit;
@@ -440,7 +447,7 @@ proptest! {
 
     #[test]
     fn a_frame_that_was_cut_or_lengthened_is_refused(messages in messages(), place: prop::sample::Index) {
-        let (mut sealer, mut opener) = ends(false);
+        let (mut sealer, mut opener) = connection_ends(false);
         let mut frame = joined(&sealed(&mut sealer, Priority::Urgent, &messages));
         let cut = frame[..place.index(frame.len())].to_vec();
         prop_assert!(opener.open(cut.into(), &mut Vec::new()).is_err());
@@ -452,7 +459,7 @@ proptest! {
     #[test]
     fn headers_are_read_without_panic_and_have_one_encoding(mut bytes in prop::collection::vec(any::<u8>(), 0..400)) {
         bytes.resize(bytes.len().next_multiple_of(16), 0);
-        only_canonical(&bytes)?;
+        check_canonical(&bytes)?;
     }
 
     #[test]
@@ -465,7 +472,7 @@ proptest! {
             let place = place.index(headers.len());
             headers[place] = byte;
         }
-        only_canonical(&headers)?;
+        check_canonical(&headers)?;
     }
 
     /// The peer has the keys, so the frames that it alters still have a valid MAC.
@@ -475,7 +482,7 @@ proptest! {
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
         in_front: bool,
     ) {
-        let (mut sealer, mut opener) = ends(false);
+        let (mut sealer, mut opener) = connection_ends(false);
         let sealed = sealed(&mut sealer, Priority::Bulk, &messages);
         let front = sealed.parts[0].len();
         let mut frame = joined(&sealed);
@@ -494,8 +501,8 @@ proptest! {
 
     #[test]
     fn random_bytes_are_not_a_frame(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-        prop_assert!(ends(false).1.open(bytes.clone().into(), &mut Vec::new()).is_err());
-        prop_assert!(ends(true).1.open(bytes.into(), &mut Vec::new()).is_err());
+        prop_assert!(connection_ends(false).1.open(bytes.clone().into(), &mut Vec::new()).is_err());
+        prop_assert!(connection_ends(true).1.open(bytes.into(), &mut Vec::new()).is_err());
     }
 
     #[test]
@@ -528,7 +535,7 @@ proptest! {
 }
 
 /// Decodes arbitrary message headers, and checks that whatever is accepted encodes to the same bytes.
-fn only_canonical(bytes: &[u8]) -> Result<(), TestCaseError> {
+fn check_canonical(bytes: &[u8]) -> Result<(), TestCaseError> {
     let mut aligned = codec::HeaderBuffer::new();
     aligned.extend_from_slice(bytes);
     let spare = Body::new(Bytes::from_static(b"spare"));
@@ -541,6 +548,7 @@ fn only_canonical(bytes: &[u8]) -> Result<(), TestCaseError> {
     Ok(())
 }
 
+/// A Raft append with `bodies` entries of `len` bytes each.
 fn append(bodies: usize, len: usize) -> Message {
     let entry = |i: usize| Entry {
         slot: Slot(i as u64 + 1),
@@ -555,7 +563,7 @@ fn append(bodies: usize, len: usize) -> Message {
 
 #[test]
 fn repeated_missing_or_reordered_frames_close_the_link_but_priorities_may_overtake() {
-    let (mut sealer, mut opener) = ends(false);
+    let (mut sealer, mut opener) = connection_ends(false);
     let mut out = Vec::new();
     let mut next =
         |priority| Bytes::from(joined(&sealed(&mut sealer, priority, &[(GroupId(1), append(1, 10))])));
@@ -573,19 +581,19 @@ fn repeated_missing_or_reordered_frames_close_the_link_but_priorities_may_overta
 #[test]
 fn a_frame_of_another_link_another_node_or_another_mode_is_refused() {
     let frame = |sealer: &mut Sealer| Bytes::from(joined(&sealer.seal(Priority::Urgent)));
-    let (mut sealer, _) = ends(false);
+    let (mut sealer, _) = connection_ends(false);
     let keys = |split| DirectionKeys::derive(&[split; 32], false);
     assert_eq!(Opener::new(SELF, keys(8)).open(frame(&mut sealer), &mut Vec::new()), Err(FrameError::Mac));
     let sender = Err(FrameError::Field { field: "sender", found: 3 });
     assert_eq!(Opener::new(NodeId(4), keys(7)).open(frame(&mut sealer), &mut Vec::new()), sender);
     let flags = |found| Err(FrameError::Field { field: "flags", found });
-    assert_eq!(ends(true).1.open(frame(&mut sealer), &mut Vec::new()), flags(0));
-    assert_eq!(ends(false).1.open(frame(&mut ends(true).0), &mut Vec::new()), flags(1));
+    assert_eq!(connection_ends(true).1.open(frame(&mut sealer), &mut Vec::new()), flags(0));
+    assert_eq!(connection_ends(false).1.open(frame(&mut connection_ends(true).0), &mut Vec::new()), flags(1));
 }
 
 #[test]
 fn bodies_are_references_on_the_way_out_and_slices_of_the_frame_on_the_way_in() {
-    let (mut sealer, mut opener) = ends(false);
+    let (mut sealer, mut opener) = connection_ends(false);
     let message = append(2, 1000);
     let out = sealed(&mut sealer, Priority::Bulk, &[(GroupId(1), message.clone())]);
     let Message::Raft(raft::Message::Append { entries, .. }) = &message else { unreachable!() };
@@ -599,7 +607,7 @@ fn bodies_are_references_on_the_way_out_and_slices_of_the_frame_on_the_way_in() 
 
 #[test]
 fn a_short_body_does_not_keep_its_long_frame_in_memory() {
-    let (mut sealer, mut opener) = ends(false);
+    let (mut sealer, mut opener) = connection_ends(false);
     let messages = [10, 100_000].map(|len| (GroupId(1), append(1, len)));
     let frame = Bytes::from(joined(&sealed(&mut sealer, Priority::Bulk, &messages)));
     let mut opened = Vec::new();
@@ -614,7 +622,7 @@ fn a_short_body_does_not_keep_its_long_frame_in_memory() {
 #[test]
 fn a_frame_is_full_at_each_of_its_limits_and_a_message_that_fits_in_none_is_not_taken() {
     let group = GroupId(1);
-    let mut sealer = ends(false).0;
+    let mut sealer = connection_ends(false).0;
     let push = |sealer: &mut Sealer, m: &Message| sealer.push(Priority::Bulk, group, m);
     let half = append(1, FRAME_BYTES_AIM / 2);
     assert_eq!(push(&mut sealer, &half), Ok(()));
@@ -639,7 +647,7 @@ fn a_frame_is_full_at_each_of_its_limits_and_a_message_that_fits_in_none_is_not_
 #[test]
 fn an_oversized_batch_in_any_message_closes_the_link() {
     let opened = |length: usize, way: fn(Body) -> Message| {
-        let (mut sealer, mut opener) = ends(false);
+        let (mut sealer, mut opener) = connection_ends(false);
         let frame =
             sealed(&mut sealer, Priority::Bulk, &[(GroupId(1), way(Body::new(vec![1; length].into())))]);
         opener.open(joined(&frame).into(), &mut Vec::new()).map(|frame| frame.messages)
@@ -664,7 +672,7 @@ fn an_oversized_batch_in_any_message_closes_the_link() {
 
 #[test]
 fn an_empty_frame_is_a_valid_keepalive() {
-    let (mut sealer, mut opener) = ends(false);
+    let (mut sealer, mut opener) = connection_ends(false);
     let alive = sealer.seal(Priority::Urgent);
     assert_eq!(alive.bytes, HEADER_BYTES);
     let mut out = Vec::new();

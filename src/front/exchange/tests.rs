@@ -1,4 +1,7 @@
-//! The exchange between several shards on one thread. The tests play the front ends and the replicas.
+//! Tests the *exchange*, which carries batches from any front end to the shard that hosts their group, and
+//! the answers back. A shard's `Dispatcher` sends batches, its `Collector` receives their outcomes, and its
+//! `Matcher` pairs the replica's answers with their senders. All shards run on one thread, and the tests play
+//! the front ends and the replicas.
 
 use super::matcher::DROPPED_WAIT;
 use super::*;
@@ -19,7 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-/// The group that verifies replies, if there are that many.
+/// The group whose replies other replicas must confirm. It exists if a test has at least six groups.
 const VERIFIED: GroupId = GroupId(6);
 const WITHIN: Duration = Duration::from_secs(1);
 
@@ -57,6 +60,7 @@ struct Shard {
     requests: (Producer<Demand>, Consumer<Demand>),
     answers: (Producer<Answer>, [Consumer<Answer>; 2]),
     selection: Selection,
+    /// How often the shard was woken.
     rings: SharedCounter,
     /// The outcomes that its front end has got, as text.
     outcomes: Vec<(Kind, u64, String)>,
@@ -94,6 +98,7 @@ impl Node {
             now: Instant::ZERO,
         }
     }
+    /// Sends batch `number` from a shard's front end to a group. Its body is `shard:number`.
     fn send(&mut self, shard: usize, group: u32, kind: Kind, number: u64) {
         let body = Bytes::from(format!("{shard}:{number}"));
         let payload = match kind {
@@ -115,6 +120,7 @@ impl Node {
         done + collector
             .work(now, &mut answers.1, |(kind, number, it), _| outcomes.push((kind, number, text(it))))
     }
+    /// Runs turns of all shards until none has work.
     fn settle(&mut self) {
         while 0 < (0..self.shards.len()).map(|shard| self.turn(shard)).sum::<usize>() {}
     }
@@ -143,6 +149,8 @@ impl Node {
         self.answer(shard, group, answer);
         Some((group, kind, number))
     }
+    /// Runs until all shards are idle, and takes a shard's outcomes, each as the batch's number and its
+    /// result.
     fn outcomes(&mut self, shard: usize) -> Vec<String> {
         self.settle();
         self.shards[shard].outcomes.drain(..).map(|(_, number, text)| format!("{number} {text}")).collect()

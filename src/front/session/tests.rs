@@ -1,5 +1,9 @@
-//! Tests sessions without sockets. They get bytes, and produce batches, local replies and plans (the
-//! instructions for the `Reply` agent).
+//! Tests sessions, the state of one client connection, without sockets.
+//!
+//! A session gets bytes, and produces batches, local replies and *plans*, which tell the `Reply` agent where
+//! each reply comes from. `short` explains how the tests write plans. A run stops as `Starved` (no more
+//! input), `Waiting` (for earlier replies), `Budget` (its share of the turn is used up) or `Full` (a queue
+//! is). A batch's *growth* is the most memory that it can add.
 
 use super::*;
 use crate::shared::view::{Facts, Member};
@@ -83,6 +87,7 @@ impl Client {
     pub fn new() -> Client {
         Client::with(Options::at("unused"))
     }
+    /// Gives the session input, and collects the resulting plans.
     pub fn run(&mut self, bytes: &[u8]) -> RunOutcome {
         let ran = self.session.run(&mut self.parser, &mut self.context, bytes);
         self.plans.append(&mut self.context.plans);
@@ -95,7 +100,8 @@ impl Client {
         }
         self.requests.extend(self.context.requests.drain(..).map(|batch| batch.payload));
     }
-    /// Runs inline commands and returns the local replies to them.
+    /// Runs inline commands and returns the local replies to them. A command that goes into a batch yields
+    /// its plan instead, such as `Write(..)`.
     pub fn ask(&mut self, commands: &str) -> String {
         self.plans.clear();
         self.run(format!("{commands}\r\n").as_bytes());
@@ -112,6 +118,7 @@ impl Client {
     pub fn set_memory_max(&mut self, bytes: u64) {
         Arc::make_mut(&mut self.context.groups[FIRST].view).memory_max = bytes;
     }
+    /// Marks all commands so far as answered.
     fn answer_all(&mut self) {
         self.session.flow.set_answered(self.session.output.planned);
     }
@@ -121,7 +128,8 @@ fn range(batch: u64, first: u32, count: u32) -> Range {
     Range { batch, first, count, writes: count, group: quorate_core::base::GROUP_ONE, silent: false }
 }
 
-/// Abbreviates plans: `w1:0+2` is two commands of write batch 1 from position 0.
+/// Abbreviates plans: `w1:0+2` is two commands of write batch 1 from position 0, `r` stands for a read batch,
+/// and `l2` is two local replies.
 fn short(plans: &[Plan]) -> String {
     let one = |plan: &Plan| match plan {
         Plan::Write(r) => format!("w{}:{}+{}", r.batch, r.first, r.count),
@@ -153,6 +161,7 @@ fn searches_get_batches_of_their_own_and_the_next_read_of_the_connection_waits()
     assert_eq!(short(&client.plans), "r1:0+1 r2:0+2 r3:0+1");
 }
 
+/// If reads may need values from disk, they are not batched with those of other connections.
 #[test]
 fn beside_cold_values_a_connection_has_one_read_batch_of_its_own_at_a_time() {
     let mut client = Client::new();
@@ -257,7 +266,7 @@ fn limits_stop_a_run_and_lose_nothing() {
 }
 
 #[test]
-fn a_full_batch_leaves_and_the_next_begins() {
+fn a_full_batch_is_submitted_and_a_new_one_begins() {
     let mut client = Client::with(Options { batch_bytes_max: 60, ..Options::at("") });
     client.run("SET a 0123456789\r\n".repeat(4).as_bytes());
     client.leave();
@@ -266,7 +275,7 @@ fn a_full_batch_leaves_and_the_next_begins() {
 }
 
 #[test]
-fn memory_has_a_bound_with_an_error_of_its_own() {
+fn a_write_beyond_the_memory_limit_gets_an_oom_error() {
     let mut client = Client::new();
     client.set_memory_max(1000);
     client.context.groups[FIRST].memory = 990;
@@ -287,8 +296,10 @@ fn a_pipeline_of_costly_commands_is_spread_over_batches() {
     }
 }
 
+/// The front end does not refuse `MODEL.PUSH` or `RENAME` for lack of memory, because only the store can tell
+/// whether they need any.
 #[test]
-fn a_full_store_decides_about_vectors_and_longer_names() {
+fn model_push_and_rename_are_passed_on_to_a_full_store() {
     let mut client = Client::new();
     client.set_memory_max(1000);
     client.context.view.facts.extent.memory.set(1000);
@@ -297,7 +308,7 @@ fn a_full_store_decides_about_vectors_and_longer_names() {
 }
 
 #[test]
-fn offsets_that_a_client_makes_up_overflow_no_sum() {
+fn huge_setrange_offsets_do_not_overflow_the_growth() {
     let mut client = Client::new();
     for _ in 0..3 {
         client.run(&format!("SETRANGE k {} x\r\n", u64::MAX).repeat(3).into_bytes());
@@ -358,7 +369,7 @@ fn ttl_commands_go_through_the_log_in_order() {
 }
 
 #[test]
-fn a_browser_that_is_made_to_talk_to_this_port_gets_nothing_done() {
+fn an_http_request_closes_the_connection_before_any_command_runs() {
     for request in ["POST / HTTP/1.1\r\nHost: localhost:7001\r\n\r\n", "Host: localhost:7001\r\n"] {
         let mut client = Client::new();
         let ran = client.run(format!("{request}FLUSHALL\r\n").as_bytes());

@@ -1,4 +1,9 @@
-//! Tests the aggregation rules against their definitions, across instruction sets, and under extreme inputs.
+//! Tests the rules for robust aggregation of vectors against their definitions, across instruction sets, and
+//! under extreme inputs.
+//!
+//! `faulty` (f) is the number of Byzantine vectors that a rule tolerates. Optional stages precede a rule:
+//! clipping to a radius (`clip`), adaptive robust clipping (`arc`), averaging in buckets (`bucket`), and
+//! nearest-neighbour mixing (`nnm`).
 
 use super::simd::InstructionSet;
 use super::*;
@@ -23,6 +28,7 @@ fn slices(vectors: &[Vec<f32>]) -> Vec<&[f32]> {
     vectors.iter().map(Vec::as_slice).collect()
 }
 
+/// The rules that `reference` implements, each with and without mixing and clipping.
 fn methods(faulty: usize) -> impl Iterator<Item = Method> {
     let variants = move |rule| {
         [(false, None), (true, None), (false, Some(5.0)), (true, Some(5.0))].map(|(nnm, clip)| Method {
@@ -36,7 +42,9 @@ fn methods(faulty: usize) -> impl Iterator<Item = Method> {
     with_reference.flat_map(variants).filter(|method| method.check(VECTORS_MAX).is_ok())
 }
 
-/// For 7 vectors with f = 1, and 11 with f = 2. The Python package compares the rules from `Mda` on with their definitions and with ByzFL.
+/// Every rule with several combinations of stages, each given as (nnm, clip, arc, bucket). They suit 7
+/// vectors with f = 1, and 11 with f = 2. The Python package compares the rules from `Mda` on with their
+/// definitions and with the ByzFL library.
 fn pipelines(faulty: usize) -> impl Iterator<Item = Pipeline> {
     let stages = [
         (false, None, false, 1),

@@ -1,4 +1,9 @@
-//! Tests of the sensor, the matrix, the detectors and federated training. The simulator evaluates them together.
+//! Tests the parts of statistical fault detection. The simulator evaluates them together.
+//!
+//! The `Sensor` probes peers, and a *detector* turns its measurements into anomaly scores. An *opinion* is
+//! the score that one node (the *observer*) gives to a peer. The `Matrix` has a row of opinions per observer,
+//! and yields the verdicts. The `Analyst` runs the detector and the matrix, and a `Federation` aggregates the
+//! nodes' updates of the detector's model. Sets of nodes are bit masks.
 
 use super::federation::Federation;
 use super::matrix::Matrix;

@@ -1,4 +1,5 @@
-//! Tests of vector quantisation and of the HNSW graph.
+//! Tests vector quantisation and the HNSW graph. A *code* is a quantised vector, from which the quantiser
+//! computes a lower and an upper bound on the exact distance to a query (`target`).
 
 use super::*;
 use crate::aggregate::simd::InstructionSet;
@@ -78,6 +79,7 @@ fn a_snapshot_of_pages_does_not_change() {
     assert_eq!([7, 8, 50].map(|row| pages.get(row)), [Some(&[7; 2][..]), None, Some(&[0; 2])]);
 }
 
+/// Inserts or repairs the rows `items` in the graph, on four threads.
 fn run(graph: &Graph, rows: &Rows, operation: Operation, items: Vec<u32>) {
     let batch = Batch::new(graph, rows, operation, items);
     std::thread::scope(|scope| (0..4).for_each(|_| _ = scope.spawn(|| while batch.step() {})));

@@ -32,6 +32,7 @@ const WAIT: Duration = Duration::from_secs(20);
 struct MockProbe {
     answer: Mutex<Option<Answer>>,
     asked: Mutex<Vec<Ask>>,
+    /// The reply handles of the questions that get no answer, because `answer` is `None`.
     kept: Mutex<Vec<Give<Answer>>>,
 }
 
@@ -53,7 +54,7 @@ struct Fixture {
     service: Service,
     status: Arc<Status>,
     board: Arc<MetricsBoard>,
-    oracle: Arc<MockProbe>,
+    mock_probe: Arc<MockProbe>,
     _scratch: Scratch,
 }
 
@@ -93,13 +94,13 @@ impl KeyMaker for Maker {
 fn context(
     status: &Arc<Status>,
     board: &Arc<MetricsBoard>,
-    oracle: &Arc<MockProbe>,
+    mock_probe: &Arc<MockProbe>,
     token: Option<Token>,
 ) -> Context {
     Context {
         status: status.clone(),
         board: board.clone(),
-        probe: oracle.clone(),
+        probe: mock_probe.clone(),
         membership: shared_membership(),
         keys: Arc::new(Maker),
         token,
@@ -115,13 +116,13 @@ fn fixture(limits: Limits) -> Fixture {
     std::fs::write(&path, TOKEN).unwrap();
     std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     let status = Arc::new(Status::new(1, Duration::from_secs(3600), facts()));
-    let (board, oracle) = (Arc::new(MetricsBoard::new(1)), Arc::new(MockProbe::default()));
-    *oracle.answer.lock().unwrap() = Some(Ok("answered at slot 100".into()));
-    let context = context(&status, &board, &oracle, Some(Token::read(&path).unwrap()));
+    let (board, mock_probe) = (Arc::new(MetricsBoard::new(1)), Arc::new(MockProbe::default()));
+    *mock_probe.answer.lock().unwrap() = Some(Ok("answered at slot 100".into()));
+    let context = context(&status, &board, &mock_probe, Some(Token::read(&path).unwrap()));
     let options = ServiceOptions { address: "127.0.0.1:0".parse().unwrap(), limits };
     let (events, _) = EventSink::new();
     let service = Service::start(options, context, None, events).unwrap();
-    Fixture { service, status, board, oracle, _scratch: scratch }
+    Fixture { service, status, board, mock_probe, _scratch: scratch }
 }
 
 impl Fixture {
@@ -185,12 +186,12 @@ fn readiness_names_what_is_missing() {
         facts.commit = 120;
         facts.disk_error = Some("write at 4096: no space".into());
     });
-    *fixture.oracle.answer.lock().unwrap() = None;
+    *fixture.mock_probe.answer.lock().unwrap() = None;
     let reply = client.look("/readyz").unwrap();
     let expected = "[-] applied: applied 98 of 120 committed slots, allowed lag 10\n\
                     [-] disk: write at 4096: no space\n[-] read: no answer within 50 ms\nnot ready\n";
     assert_eq!((reply.status, reply.body.as_str()), (503, expected));
-    assert_eq!(fixture.oracle.kept.lock().unwrap().len(), 1);
+    assert_eq!(fixture.mock_probe.kept.lock().unwrap().len(), 1);
 
     fixture.status.update(|facts| facts.leader = None);
     let reply = client.look("/readyz").unwrap();
@@ -206,7 +207,7 @@ fn a_leaderless_node_is_ready_when_it_can_read() {
     let client = fixture.client(false);
     fixture.status.update(|facts| (facts.leader, facts.role) = (None, Facts::LEADERLESS_ROLE.into()));
     assert_eq!(client.look("/readyz").unwrap().status, 200);
-    *fixture.oracle.answer.lock().unwrap() = None;
+    *fixture.mock_probe.answer.lock().unwrap() = None;
     assert!(client.look("/readyz").unwrap().body.starts_with("[-] read: no answer"));
     fixture.service.stop();
 }
@@ -222,19 +223,19 @@ fn a_route_that_changes_state_needs_the_token() {
     let wrong =
         format!("POST /leader/transfer HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {TOKEN}x\r\n\r\n");
     assert!(raw(fixture.service.address(), wrong.as_bytes()).starts_with("HTTP/1.1 401 "));
-    assert!(fixture.oracle.asked.lock().unwrap().is_empty());
+    assert!(fixture.mock_probe.asked.lock().unwrap().is_empty());
 
     let client = fixture.client(true);
     let reply = client.post("/leader/transfer?to=2").unwrap();
     assert_eq!((reply.status, reply.body.contains("answered at slot 100")), (202, true));
     client.post("/leader/transfer").unwrap();
-    let asked = fixture.oracle.asked.lock().unwrap().clone();
+    let asked = fixture.mock_probe.asked.lock().unwrap().clone();
     assert_eq!(asked, [Ask::TransferLeader { to: Some(NodeId(2)) }, Ask::TransferLeader { to: None }]);
     for bad in ["to=", "to=0", "to=256", "to=x"] {
         let error = client.post(&format!("/leader/transfer?{bad}")).unwrap_err();
         assert!(matches!(error, ClientError::Refused { status: 400, .. }), "{bad}: {error}");
     }
-    *fixture.oracle.answer.lock().unwrap() = Some(Err("node 2 is too far behind".into()));
+    *fixture.mock_probe.answer.lock().unwrap() = Some(Err("node 2 is too far behind".into()));
     assert_eq!(refused(&client), 409);
     fixture.service.stop();
 }
@@ -290,8 +291,10 @@ fn hostile_bytes_are_refused_and_the_service_goes_on() {
     fixture.service.stop();
 }
 
+/// Slow and idle connections time out. When the endpoint is full, a new connection displaces one that has not
+/// shown the token, and is refused only if all have.
 #[test]
-fn a_slow_client_is_sent_away_and_only_a_crowd_with_the_token_fills_the_endpoint() {
+fn slow_clients_time_out_and_only_clients_with_the_token_can_fill_the_endpoint() {
     let quick = Duration::from_millis(100);
     let limits = Limits { connections_max: 2, idle_wait: quick, transfer_wait: quick };
     let fixture = fixture(limits);
@@ -350,7 +353,7 @@ fn changing_members_needs_the_token_and_a_reconfiguration_request() {
     assert!(matches!(cut, ClientError::Refused { status: 400, .. }), "{cut}");
     assert_eq!(fixture.client(true).post_body("/members", &signed).unwrap().status, 202);
     let batch = Signed::decode(&signed).unwrap();
-    assert_eq!(*fixture.oracle.asked.lock().unwrap(), [Ask::ReconfigureSigned { batch }]);
+    assert_eq!(*fixture.mock_probe.asked.lock().unwrap(), [Ask::ReconfigureSigned { batch }]);
     let keys = fixture.client(true).post("/keys/next").unwrap().body;
     assert!(keys.contains(&"01".repeat(32)) && keys.contains(&"02".repeat(32)), "{keys}");
     fixture.service.stop();
@@ -360,7 +363,7 @@ fn changing_members_needs_the_token_and_a_reconfiguration_request() {
 fn an_address_in_use_is_reported() {
     let fixture = fixture(Limits::default());
     let address = fixture.service.address();
-    let context = context(&fixture.status, &fixture.board, &fixture.oracle, None);
+    let context = context(&fixture.status, &fixture.board, &fixture.mock_probe, None);
     let options = ServiceOptions { address, limits: Limits::default() };
     let (events, _) = EventSink::new();
     let error = Service::start(options, context, None, events).err().unwrap();

@@ -1,4 +1,6 @@
-//! The agent with several groups, which follow a directory.
+//! Tests the `store` agent, which applies committed entries, with several groups. It starts and stops groups
+//! as the node's `Directory` lists them. The tests play the replica (`Decided`) and the snapshot manager,
+//! which gets `Keep` messages and sends `Load` messages.
 
 use super::intake::READS_MAX;
 use super::permits::PERMITS_MAX;
@@ -107,6 +109,7 @@ impl Shard {
     fn write(&mut self, group: u32, slot: u64, line: &str) {
         self.commit(group, entry(slot, ORIGIN, slot, line));
     }
+    /// Submits `GET n` as read `id`, which must wait until `slot` is applied.
     fn read(&mut self, group: u32, id: u64, slot: u64) {
         let (group, slot, body) = (GroupId(group), Slot(slot), command("GET n").into());
         self.decided.push(Decided::Read { group, id, slot, allows_stale: false, body }).unwrap();
@@ -139,6 +142,7 @@ impl Shard {
             self.settle();
         }
     }
+    /// Takes the messages that the agent has sent to the snapshot manager.
     fn kept(&mut self) -> Vec<(GroupId, Keep)> {
         std::iter::from_fn(|| self.keeps.1.pop(&mut self.keeps.0)).collect()
     }
@@ -164,6 +168,7 @@ fn answers(expected: &[(u32, &str)]) -> Vec<(u32, String)> {
     expected.iter().map(|(group, text)| (*group, text.to_string())).collect()
 }
 
+/// A replica is *fenced* while it is being repaired.
 #[test]
 fn a_fenced_replica_applies_entries_but_gives_nobody_a_reply() {
     for protocol in ["raft", "pbft"] {
@@ -372,6 +377,7 @@ fn a_node_that_is_not_a_member_gets_the_leaders_reply_and_anyones_after_a_retry(
     assert_eq!(shard.sent(), [(5, 2, 100_011)]);
 }
 
+/// In a *verified* group, each replica sends the digest of its reply to the node that submitted the batch.
 #[test]
 fn digests_go_to_members_of_a_verified_group_and_again_after_a_loss_until_nobody_waits() {
     let mut shard = Shard::new(&[("a", "raft", 1), ("b", "pbft", 1)], 64);

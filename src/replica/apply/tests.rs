@@ -1,4 +1,8 @@
-//! Tests the apply agent with one group, through its rings.
+//! Tests the `store` agent, which applies committed entries, with one group.
+//!
+//! The tests play the other ends of its rings. The replica sends `Decided` (commits, reads and requests for
+//! digests) and gets `Feedback`. The snapshot manager gets snapshots as `Keep` messages, and sends them as
+//! `Load` messages. `Triggers` say when snapshots are due and how they are paced.
 
 use super::group_tests::directory_with;
 use super::snapshot::Snapshots;
@@ -30,6 +34,7 @@ pub(super) fn command(line: &str) -> Vec<u8> {
     body
 }
 
+/// The agent, and the other ends of its rings.
 struct Bench {
     agent: StoreAgent,
     status: StoreStatus,
@@ -41,6 +46,7 @@ struct Bench {
     now: Instant,
 }
 
+/// `capacity` is the size of the agent's output rings.
 fn bench(triggers: Triggers, capacity: usize) -> Bench {
     bench_of(OPTIONS, triggers, capacity)
 }
@@ -71,6 +77,7 @@ fn connect(store: Store, options: Options, triggers: Triggers, capacity: usize) 
     Bench { agent, status, decided, loads, answers, feedback, keeps, now: Instant::ZERO }
 }
 
+/// Triggers with which the agent never takes a snapshot by itself.
 const NEVER: Triggers = Triggers {
     entries: u64::MAX,
     bytes: u64::MAX,
@@ -93,6 +100,7 @@ impl Bench {
             .push(Decided::Commit { group: GROUP_ONE, entry, at: self.now, is_answered: false })
             .unwrap();
     }
+    /// Submits `line` as read `id`, which must wait until `slot` is applied.
     fn read(&mut self, id: u64, slot: u64, line: &str) {
         let body = command(line);
         let (slot, body) = (Slot(slot), body.into());
@@ -122,7 +130,7 @@ impl Bench {
             }
         }
     }
-    /// Settles, and checks the store's invariants.
+    /// Runs until there is no more work, checks the store's invariants, and returns all answers.
     fn run(&mut self) -> Vec<Answer> {
         let answers = self.settle();
         self.agent.store().check();
@@ -292,7 +300,7 @@ fn a_damaged_load_is_published_and_leaves_the_state_alone() {
 }
 
 #[test]
-fn snapshots_are_made_when_due_however_slowly_they_are_taken() {
+fn snapshots_are_made_when_due_even_if_the_manager_is_slow() {
     let mut bench = bench(Triggers { entries: 100, ..NEVER }, 1);
     let (mut chunks, mut ids, mut whole) = (Vec::new(), Vec::new(), 0);
     let value = "v".repeat(5_000);
@@ -321,7 +329,8 @@ fn snapshots_are_made_when_due_however_slowly_they_are_taken() {
     assert!(5 <= whole, "{whole} of {ids:?}");
 }
 
-/// If the disk is slower than the network, entries applied during a snapshot make the log longer.
+/// If the disk is slower than the network, entries applied during a snapshot make the log longer. `beside`
+/// limits their bytes.
 #[test]
 fn entries_applied_during_a_snapshot_are_limited_by_the_log_space() {
     const VALUE: usize = 5_000;
@@ -343,6 +352,8 @@ fn entries_applied_during_a_snapshot_are_limited_by_the_log_space() {
     assert_eq!(bench.agent.store().applied(), Slot(200));
 }
 
+/// `ahead` brings a node's first snapshot forward by that many thousandths of the interval, so that nodes do
+/// not all write theirs at once.
 #[test]
 fn nodes_take_turns_at_their_snapshots() {
     let slots = |ahead| {
@@ -380,7 +391,7 @@ fn the_digest_is_published_when_nothing_was_written_for_a_while() {
 }
 
 #[test]
-fn a_digest_is_of_the_state_after_its_slot_whatever_is_decided_behind_it() {
+fn a_digest_covers_exactly_its_slot_although_later_entries_are_committed() {
     let mut bench = bench(NEVER, 64);
     let mut alone = Store::new(OPTIONS);
     for slot in 1..=4 {
@@ -504,7 +515,8 @@ fn reclaiming_keeps_up_with_a_client_that_creates_and_deletes_in_a_loop() {
 }
 
 /// All nodes of a group save the same state after the same slot, possibly on one machine. Doing that in one
-/// step would block their clients for seconds.
+/// step would block their clients for seconds. `saved` returns the tenths of the snapshot that are written
+/// after `pauses` quarters of `WITHIN` and `entries` further entries.
 #[test]
 fn a_large_snapshot_is_paced_and_speeds_up_under_load() {
     const WITHIN: Duration = Duration::from_secs(4);

@@ -1,4 +1,5 @@
-//! Tests of a shard whose core never has a leader.
+//! Tests a shard whose protocol core never has a leader, using the mock core `Epochs`. An *epoch* here is one
+//! round of that core, as in HoneyBadger, and not the period of a membership.
 
 use super::{Effects, Shard, group, reads, route, shard};
 use bytes::Bytes;

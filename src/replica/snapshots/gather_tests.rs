@@ -1,5 +1,10 @@
-//! Tests of state transfer by ranges (the buckets of a snapshot) between two snapshot managers with real
+//! Tests state transfer by *ranges* (the buckets of a snapshot) between two snapshot managers with real
 //! files.
+//!
+//! The receiver first gets the *manifest*, which has each bucket's hash, and then asks for the buckets that
+//! it lacks. A response is *poisoned* if it does not match the certified digest. A `Plane` is the test's
+//! handle on a manager: `store` and `replica` send it a request (`Keep`) in that role, and `kept` and `next`
+//! wait for a result (`Kept`).
 
 use super::tests::{OPTIONS, Plane, plane};
 use super::*;
@@ -42,7 +47,8 @@ fn keep(plane: &mut Plane, store: &mut Store) -> SnapshotId {
 }
 
 /// Acts as the protocol core: fetches from `source` the ranges that the receiving manager `taker` wants,
-/// until `taker` reports something else. `corrupt` may change a response.
+/// until `taker` reports something else. `corrupt` may change a response. Returns that report and the number
+/// of bytes transferred.
 fn transfer(
     (source, taker): (&mut Plane, &mut Plane),
     (id, digest): (SnapshotId, Digest),
@@ -126,7 +132,7 @@ fn a_partial_transfer_is_reused_for_the_next_state_and_after_a_restart() {
 }
 
 #[test]
-fn poisoned_state_transfer_by_ranges_goes_on_with_another_source_where_it_stood() {
+fn poisoned_state_transfer_by_ranges_resumes_and_keeps_the_valid_buckets() {
     let scratch = [Scratch::new("gather-source"), Scratch::new("gather-taker")];
     let (mut source, mut taker) =
         (plane(scratch[0].path(), Vec::new()), plane(scratch[1].path(), Vec::new()));

@@ -1,4 +1,8 @@
-//! Tests of a snapshot manager that serves several groups of one shard.
+//! Tests a snapshot manager that serves several groups of one shard.
+//!
+//! A `Plane` is the test's handle on the manager: `store` and `replica` send it a request (`Keep`) in that
+//! role, and `kept` and `next` wait for a result (`Kept`). `Keep::Group` selects the group of the following
+//! requests.
 
 use super::tests::{Plane, checksummed, id, names, plane_of_groups};
 use super::*;
@@ -39,11 +43,13 @@ impl Plane {
             assert_eq!(self.fetch_of(id.group, None).as_ref(), Some(&content(id)));
         }
     }
+    /// Reads the beginning of a group's snapshot: the one of `slot`, or else the newest.
     fn fetch_of(&mut self, group: GroupId, slot: Option<Slot>) -> Option<Bytes> {
         self.replica(Keep::Fetch { job: JobId(1), group, slot, offset: 0, bytes: 1000 });
         let Kept::Fetched { chunk, .. } = self.kept() else { panic!("a chunk was requested") };
         chunk.map(|(.., body)| body.bytes().clone())
     }
+    /// Sends a part of a snapshot as a leader would.
     fn send(&mut self, id: SnapshotId, content: &[u8], part: std::ops::Range<usize>) {
         let (offset, total) = (part.start as u64, content.len() as u64);
         self.replica(Keep::PeerChunk { id, offset, total, body: Body::new(content[part].to_vec().into()) });
@@ -51,7 +57,7 @@ impl Plane {
 }
 
 #[test]
-fn interleaved_snapshots_follow_the_settings_of_their_group_and_go_with_it() {
+fn interleaved_snapshots_follow_the_settings_of_their_group_and_are_deleted_with_it() {
     let (scratch, groups) = (Scratch::new("keeper-groups"), directory(&[("a", "raft", 1), ("b", "pbft", 1)]));
     let mut plane = plane_of_groups(scratch.path(), groups.clone(), 0);
     plane.snapshots(&[of(3, 5), of(2, 5)]);

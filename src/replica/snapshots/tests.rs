@@ -1,5 +1,9 @@
-//! Tests of the snapshot manager with real files, driven over its rings by a thread that acts as store and
+//! Tests the snapshot manager with real files, driven over its rings by a thread that acts as store and
 //! replica.
+//!
+//! The manager gets requests (`Keep`) from both, sends results (`Kept`) to the replica, and sends received
+//! snapshots (`Load`) to the store. To *ship* a snapshot is to read it for a follower. A received snapshot is
+//! *staged* in a temporary file until it is verified.
 
 use super::*;
 use crate::snapshot_files;
@@ -70,14 +74,17 @@ pub(super) struct Plane {
     replica: Producer<Keep>,
     kept: Consumer<Kept>,
     load: Consumer<Load>,
+    /// The messages to the store that `next` has consumed.
     loading: Vec<Load>,
     bell: ManagerBell,
-    knocks: Receiver<()>,
+    /// Gets a message whenever the manager wakes the data plane.
+    wakeups: Receiver<()>,
     status: Arc<Status>,
     stop: Bell,
     thread: JoinHandle<()>,
 }
 
+/// Starts a manager on `directory`, which has the snapshots `newest`.
 pub(super) fn plane(directory: &Path, newest: Vec<(SnapshotId, PathBuf)>) -> Plane {
     plane_that(directory, newest, false)
 }
@@ -102,7 +109,7 @@ fn plane_with(
     let (replica, from_replica) = ring(8);
     let (to_replica, kept) = ring(2);
     let (to_store, load) = ring(2);
-    let (knock, knocks) = crossbeam::channel::bounded(1);
+    let (knock, wakeups) = crossbeam::channel::bounded(1);
     let data_plane: Vec<Arc<dyn Doorbell>> = vec![Arc::new(Notifier(knock))];
     let ports = Ports { from_store, from_replica, to_replica, to_store, data_plane };
     let options = Options {
@@ -143,7 +150,7 @@ fn plane_with(
                 .run(serve),
         }
     });
-    Plane { store, replica, kept, load, loading: Vec::new(), bell, knocks, status, stop, thread }
+    Plane { store, replica, kept, load, loading: Vec::new(), bell, wakeups, status, stop, thread }
 }
 
 impl Plane {
@@ -155,12 +162,15 @@ impl Plane {
         }
         bell.ring();
     }
+    /// Sends a request as the store.
     pub(super) fn store(&mut self, keep: Keep) {
         Plane::put(&mut self.store, &self.bell, keep);
     }
+    /// Sends a request as the replica.
     pub(super) fn replica(&mut self, keep: Keep) {
         Plane::put(&mut self.replica, &self.bell, keep);
     }
+    /// Sends a local snapshot as the store would, without waiting for the result.
     fn own(&mut self, slot: u64, content: &[u8]) {
         self.store(Keep::Begin(id(slot)));
         for chunk in content.chunks(10_000) {
@@ -168,11 +178,12 @@ impl Plane {
         }
         self.store(Keep::End);
     }
+    /// Waits for the manager's next message to the replica.
     pub(super) fn kept(&mut self) -> Kept {
         loop {
             match self.kept.pop() {
                 Some(kept) => return kept,
-                None => self.knocks.recv().unwrap(),
+                None => self.wakeups.recv().unwrap(),
             }
         }
     }
@@ -185,7 +196,7 @@ impl Plane {
             }
             match self.kept.pop() {
                 Some(kept) => return kept,
-                None => self.knocks.recv().unwrap(),
+                None => self.wakeups.recv().unwrap(),
             }
         }
     }
@@ -217,12 +228,13 @@ impl Plane {
         }
         loaded
     }
+    /// Sends a local snapshot, and waits until it is durable.
     fn snapshot(&mut self, slot: u64, content: &[u8]) {
         self.own(slot, content);
         assert_eq!(self.kept(), Kept::Snapshotted { id: id(slot), bytes: content.len() as u64 });
     }
     /// Waits for a snapshot to fail, and returns the reason.
-    fn trouble(&self) -> String {
+    fn wait_for_error(&self) -> String {
         loop {
             if let Some(why) = self.status.facts().snapshot.error {
                 return why;
@@ -230,6 +242,7 @@ impl Plane {
             std::thread::yield_now();
         }
     }
+    /// Sends one chunk of a snapshot as a leader would.
     fn chunk(&mut self, slot: u64, content: &[u8], offset: usize, bytes: usize) {
         let end = content.len().min(offset + bytes);
         let body = Body::new(Bytes::copy_from_slice(&content[offset..end]));
@@ -268,11 +281,12 @@ impl Plane {
                 Some(Load::Chunk(bytes)) => content.extend_from_slice(&bytes),
                 Some(Load::End) => return (began.unwrap(), content),
                 Some(Load::Wanted | Load::Repair(_) | Load::Command(_)) => panic!("none is lost"),
-                None => self.knocks.recv().unwrap(),
+                None => self.wakeups.recv().unwrap(),
             }
         }
     }
-    /// Waits until the manager requests the snapshot of `slot` again, and returns the reason.
+    /// Waits until the manager requests the snapshot of `slot` again from the offset `next`, and returns the
+    /// reported error, if any.
     fn rewound(&mut self, slot: u64, next: u64) -> Option<String> {
         assert_eq!(self.kept(), Kept::Rewound { id: id(slot), next });
         let mut why = None;
@@ -285,6 +299,7 @@ impl Plane {
     }
 }
 
+/// The file of a replaced snapshot, which the manager keeps to write the next one over it.
 const SPARE: &str = "snapshot-spare.tmp";
 
 pub(super) fn names(directory: &Path) -> Vec<String> {
@@ -445,7 +460,7 @@ fn lost_chunks_are_requested_again() {
         plane.bell.ring();
         match plane.kept.pop() {
             Some(kept) => break kept,
-            None => drop(plane.knocks.recv_timeout(Duration::from_millis(20))),
+            None => drop(plane.wakeups.recv_timeout(Duration::from_millis(20))),
         }
     };
     assert_eq!(asked, Kept::Rewound { id: id(40), next: 50_000 });
@@ -487,6 +502,7 @@ fn more_bytes_than_announced_or_allowed_are_refused() {
     plane.stop();
 }
 
+/// A *proof* is the evidence that a node is Byzantine.
 #[test]
 fn a_proof_is_durable_and_shown() {
     let scratch = Scratch::new("keeper-proof");
@@ -559,7 +575,7 @@ fn a_full_disk_costs_one_snapshot_and_not_the_node() {
     std::os::unix::fs::symlink("/dev/full", scratch.path().join("snapshot-1-8.qs.own.tmp")).unwrap();
     let content = checksummed(900_000, 6);
     plane.own(8, &content);
-    let why = plane.trouble();
+    let why = plane.wait_for_error();
     assert!(why.contains("No space left"), "{why}");
     plane.snapshot(9, &content);
     assert_eq!(names(scratch.path()), ["snapshot-1-9.qs"]);
@@ -578,7 +594,7 @@ fn a_directory_that_is_gone_costs_snapshots_and_not_the_node() {
     plane.own(8, &content);
     // There are two queues, so the store's snapshot could otherwise be processed after the chunks, when the
     // directory exists again.
-    assert!(plane.trouble().contains("No such file"));
+    assert!(plane.wait_for_error().contains("No such file"));
     plane.chunks(9, &content);
     let why = plane.rewound(9, 0).unwrap();
     assert!(why.contains("No such file"), "{why}");
@@ -588,7 +604,7 @@ fn a_directory_that_is_gone_costs_snapshots_and_not_the_node() {
 }
 
 #[test]
-fn a_restart_goes_on_with_the_newest() {
+fn a_restart_uses_the_newest_complete_snapshot() {
     let scratch = Scratch::new("keeper-restart");
     let content = checksummed(123_456, 8);
     let mut first = plane(scratch.path(), Vec::new());

@@ -1,5 +1,8 @@
-//! Tests the RDB reader and writer. The files in `samples` were saved by the servers that they are named
-//! after, and hold the same data in small and large encodings.
+//! Tests the reader and writer of Redis's RDB files. The files in `samples` were saved by the servers that
+//! they are named after, and hold the same data in small and large encodings.
+//!
+//! A value is read as a sequence of `Piece`s. What the reader accepts depends on the feature level:
+//! `METERING` is level 4, and `NEWEST` is the highest.
 
 use super::*;
 use proptest::prelude::*;
@@ -12,6 +15,7 @@ const SAMPLES: [&[u8]; 3] = [
     include_bytes!("samples/valkey-9.1.rdb"),
 ];
 
+/// Reads a file into a map whose keys have the form "database name deadline".
 fn read(mut bytes: &[u8]) -> Result<BTreeMap<String, Vec<Piece>>, Damage> {
     let (mut file, mut keys) = (File::open(&mut bytes)?, BTreeMap::<_, Vec<_>>::new());
     loop {
@@ -150,6 +154,7 @@ fn the_hash_templates_of_version_15_need_level_5() {
     assert_eq!([METERING, NEWEST].map(|level| is_intact(&payload, level)), [false, true]);
 }
 
+/// Reads a RedisJSON value whose document is encoded as `cbor`.
 fn document(cbor: &[u8], level: u64) -> Result<Piece, Damage> {
     let (id, len) = ((JSON_MODULE | 4).to_be_bytes(), (cbor.len() as u32).to_be_bytes());
     value_at(&[&[7, 0x81][..], &id, &[5, 0x80], &len, cbor, &[0]].concat(), level, None)
@@ -203,6 +208,8 @@ fn other_cbor_is_named_and_its_growth_is_limited() {
     assert_eq!(document(&large, NEWEST).unwrap_err().what, "the value is too large");
 }
 
+/// Each row has the length of a field's value, and whether servers disagree on the length that ends such a
+/// listpack element.
 #[test]
 fn a_stream_says_if_servers_disagree_on_its_encoding() {
     for (len, expected) in [(122, false), (16_377, false), (16_378, true), (16_379, false), (2_097_146, true)]

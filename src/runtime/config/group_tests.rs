@@ -1,5 +1,7 @@
-//! Tests of classes, partitions and shards in a configuration: what is accepted, and what nodes must agree
-//! on.
+//! Tests classes, partitions and shards in a configuration: what is accepted, and what nodes must agree on.
+//!
+//! The *fingerprint* is a hash of the settings that must be equal for nodes to connect. `membership` returns
+//! the hash to which a data directory is bound.
 
 use super::tests::{PREAMBLE, load, member};
 use super::*;
@@ -16,13 +18,14 @@ fn key(seed: u8) -> String {
     SigningKey::from_entropy([seed; 32]).public().to_string()
 }
 
-/// Five nodes, as release 0.1.0 wrote them for Raft.
+/// Loads the configuration of five nodes as release 0.1.0 wrote it for Raft, followed by the TOML `tables`.
 fn old(tables: &str, flags: Flags) -> Result<Resolved, ConfigError> {
     let signing = |id| member(id, 7000 + 100 * u16::from(id)) + &format!("signing_key = \"{}\"\n", key(id));
     load(&[PREAMBLE, &(1..=5).map(signing).collect::<String>(), tables].concat(), &[], flags)
 }
 
-/// Five nodes, as the current `init` writes them.
+/// Loads the configuration of five nodes with an operator key and feature level 3, the first level with
+/// several classes.
 fn new(tables: &str, flags: Flags) -> Result<Resolved, ConfigError> {
     old(tables, &[&[("cluster.initial_level", "3"), ("cluster.operator", &key(9))], flags].concat())
 }

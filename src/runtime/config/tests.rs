@@ -1,5 +1,8 @@
-//! Tests of the configuration's layers and of the relations between settings. Each passes a file's text,
-//! variables and flags, and checks the resolved configuration or the error message.
+//! Tests the configuration's layers (defaults, file, environment variables, flags) and the relations between
+//! settings. Each test checks the resolved configuration or the error message.
+//!
+//! A *knob* is a row of the table of settings. The *fingerprint* is a hash of the settings that must be equal
+//! for nodes to connect. `membership` returns the hash to which a data directory is bound.
 
 use super::*;
 use quorate_core::crypto::SigningKey;
@@ -34,7 +37,8 @@ pub(super) fn load(
     flags.iter().try_for_each(|(k, v)| layers.add_flag("--set", k, v))?;
     layers.resolve()
 }
-fn complaint(text: &str) -> String {
+/// The error message for a configuration file with this text.
+fn error_of(text: &str) -> String {
     load(text, &[], &[]).unwrap_err().to_string()
 }
 
@@ -151,14 +155,14 @@ fn every_default_of_the_table_passes_its_own_limits() {
 #[test]
 fn an_unknown_key_names_its_line_and_the_key_that_was_meant() {
     assert_eq!(
-        complaint(&format!("{}[raft]\nhartbeat = \"40ms\"\n", file())),
+        error_of(&format!("{}[raft]\nhartbeat = \"40ms\"\n", file())),
         "/etc/q/node.toml:18: unknown key `raft.hartbeat`; did you mean `raft.heartbeat`?"
     );
     assert_eq!(
-        complaint("colour = 3\n"),
+        error_of("colour = 3\n"),
         "/etc/q/node.toml:1: unknown key `colour`; `quorate config show` lists all keys"
     );
-    assert!(complaint(&file().replace("peer =", "pear =")).contains("did you mean `peer`?"));
+    assert!(error_of(&file().replace("peer =", "pear =")).contains("did you mean `peer`?"));
     let error = load(&file(), &[("QUORATE_RAFT__ELECTION_MINN", "1s")], &[]).unwrap_err().to_string();
     assert!(error.starts_with("environment QUORATE_RAFT__ELECTION_MINN: unknown key"), "{error}");
     assert!(error.ends_with("did you mean `raft.election_min`?"), "{error}");
@@ -188,7 +192,7 @@ fn a_bad_value_names_the_value_the_limit_and_the_remedy() {
         ("[client]\npassword = \"\"", ["is (hidden)", "at least one character", "remove the setting"]),
         ("[store]\nmaxmemory = 1.5", ["of type float", "a decimal integer", "write it like"]),
     ] {
-        let error = complaint(&format!("{}{line}\n", file()));
+        let error = error_of(&format!("{}{line}\n", file()));
         assert!(
             error.starts_with("/etc/q/node.toml:18: ") || error.starts_with("/etc/q/node.toml:17: "),
             "{error}"
@@ -221,7 +225,7 @@ fn native_clients_need_ids_above_all_members_unique_keys_and_a_pbft_group() {
 #[test]
 fn members_share_neither_id_nor_address_nor_key() {
     let three =
-        |second: String| complaint(&format!("{PREAMBLE}{}{}{second}", member(1, 7000), member(2, 7100)));
+        |second: String| error_of(&format!("{PREAMBLE}{}{}{second}", member(1, 7000), member(2, 7100)));
     assert!(three(member(1, 7200)).contains("`cluster.members.id` is 1, but member 1 has the same"));
     assert!(
         three(member(3, 7000))
@@ -236,7 +240,7 @@ fn members_share_neither_id_nor_address_nor_key() {
     let same_key = member(3, 7200).replace(&"03".repeat(32), &"02".repeat(32));
     assert!(three(same_key).contains("`cluster.members.key`"));
     assert!(
-        complaint(&file().replace("client = \"127.0.0.1:7001\"", "client = \"127.0.0.1:7000\""))
+        error_of(&file().replace("client = \"127.0.0.1:7001\"", "client = \"127.0.0.1:7000\""))
             .contains("also its peer")
     );
 }
@@ -248,27 +252,27 @@ fn a_sentinel_name_stands_for_the_default_class_or_a_named_one() {
     let names = layers.resolve().unwrap().client.sentinel_names;
     assert_eq!(names, [("mymaster".into(), "default".into()), ("queue".into(), "jobs".into())]);
     for (names, part) in [("my master", "NAME=CLASS"), ("a=", "NAME=CLASS"), ("a,a=b", "twice")] {
-        assert!(complaint(&with(names)).contains(part), "{names}");
+        assert!(error_of(&with(names)).contains(part), "{names}");
     }
 }
 
 #[test]
 fn a_missing_required_setting_is_reported() {
     assert!(
-        complaint(PREAMBLE)
+        error_of(PREAMBLE)
             .starts_with("`cluster.members` is not set; write one [[cluster.members]] section per node")
     );
-    let error = complaint(&file().replace("dir = \"node-2\"\n", ""));
+    let error = error_of(&file().replace("dir = \"node-2\"\n", ""));
     assert_eq!(
         error,
         "`node.dir` is not set; set it in the file, with QUORATE_NODE__DIR, or with --set node.dir=VALUE"
     );
     assert!(
-        complaint(&file().replace("id = 2\ndir", "id = 9\ndir"))
+        error_of(&file().replace("id = 2\ndir", "id = 9\ndir"))
             .contains("`node.id` is 9, but the members are 1, 2")
     );
-    assert!(complaint(&file().replace("0001", "zz01")).contains("not a hexadecimal digit"));
-    assert!(complaint("[raft\n").starts_with("/etc/q/node.toml:1: not valid TOML: "));
+    assert!(error_of(&file().replace("0001", "zz01")).contains("not a hexadecimal digit"));
+    assert!(error_of("[raft\n").starts_with("/etc/q/node.toml:1: not valid TOML: "));
 }
 
 #[test]
@@ -325,7 +329,7 @@ fn settings_are_read_as_people_type_them_in_every_layer() {
         let error = load(&file(), &[], &[(key, value)]).unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
     }
-    assert!(complaint(&file().replace(":7000", ":0")).contains("port 0"));
+    assert!(error_of(&file().replace(":7000", ":0")).contains("port 0"));
 }
 
 #[test]
@@ -353,7 +357,7 @@ fn a_file_that_was_mangled_by_copying_is_refused_with_the_cause() {
         (file().replace(&"02".repeat(32), ""), "`cluster.members.key` is empty, but"),
         (String::new(), "the configuration file has no settings"),
     ] {
-        let error = complaint(&text);
+        let error = error_of(&text);
         assert!(error.contains(cause), "{error}");
     }
 }

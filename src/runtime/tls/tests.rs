@@ -1,4 +1,5 @@
-//! Both sides of TLS on real sockets, with certificates from the cluster's CA.
+//! Tests the client and server sides of TLS, on real sockets and in memory, with certificates from the
+//! cluster's CA.
 
 use super::connection::Connection;
 use super::records::Session;
@@ -16,6 +17,7 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// A temporary directory with a CA, its revocation list, and the certificate `node` for 127.0.0.1.
 struct Site {
     scratch: Scratch,
     authority: Authority,
@@ -127,7 +129,7 @@ fn dial(address: &str) -> TcpStream {
     stream
 }
 
-/// The name under which the server knows this client.
+/// Connects to the echo server, and returns the name under which it knows this client.
 fn greeting(address: &str, trust: &Trust) -> Result<String, String> {
     let mut line = String::new();
     let stream = Connector::new(trust).unwrap().connect(address, dial(address));

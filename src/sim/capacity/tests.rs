@@ -1,5 +1,7 @@
-//! Tests that the capacity model obeys the laws that hold for any real cluster, and that the fit recovers
-//! known costs.
+//! Tests the capacity planner's model, which predicts a cluster's throughput and latency from a `Setup` and a
+//! `Calibration` (measured costs). The model must obey the laws that hold for any real cluster, and the fit
+//! must recover known costs. A *role* is an agent such as `take` or `store`, and its *factor* scales its CPU
+//! cost.
 
 use super::fit::{least_squares, share_ratios};
 use super::*;
@@ -17,11 +19,13 @@ fn small(protocol: ProtocolName, nodes: usize) -> Setup {
     }
 }
 
+/// Predicts the setup with a one-way delay of 20 ms between nodes.
 fn far(setup: Setup, bandwidth: Option<u64>) -> Prediction {
     let wan = Some(Link { latency: Duration::from_millis(20), jitter: Duration::ZERO, bandwidth });
     Setup { wan, ..setup }.predict(&Calibration::default())
 }
 
+/// Each row has a protocol, its number of nodes, and the expected latency in one-way message delays.
 #[test]
 fn each_protocol_takes_its_message_delays() {
     use ProtocolName::{Honeybadger, MultiPaxos, Paxos, Pbft, Raft};
@@ -105,6 +109,8 @@ fn the_model_has_the_defaults_of_a_node() {
     }
 }
 
+/// The share of pipelines with a write, times the share of writes in them, must equal the overall share of
+/// writes.
 #[test]
 fn pipelines_without_a_write_leave_all_writes_to_the_others() {
     for (reads, in_flight, rate) in
@@ -126,7 +132,8 @@ fn partitions_spread_the_leaders_over_the_links() {
     assert!((1.5..3.3).contains(&(three / one)), "{one} {three}");
 }
 
-/// A host on which one kind of work outweighs all others.
+/// Predicts three Raft nodes with `cores` cores each. `costly` makes one kind of work outweigh all others,
+/// and `roles` has the roles' factors as JSON members.
 fn with_cores(cores: usize, costly: impl Fn(&mut Work), roles: &str) -> Prediction {
     let mut calibration = Calibration { slowdown: 1.0, ..Calibration::default() };
     costly(&mut calibration.cpu_us);
@@ -185,6 +192,8 @@ fn doubling_the_shards_gains_what_the_manual_has_measured() {
     }
 }
 
+/// Each row has the roles of a thread and its measured CPU time. A role's factor is its thread's measured
+/// share of the time, divided by the predicted share.
 #[test]
 fn measured_shares_become_factors() {
     let threads = [

@@ -1,4 +1,8 @@
-//! Tests the search against a brute-force reference that runs all orders of a small history on plain values.
+//! Tests the linearizability checker, mostly against a brute-force reference that runs all orders of a small
+//! history on plain values.
+//!
+//! A counterexample's *core* is the set of operations that contradict each other. Its *freed* writes may take
+//! effect at any time or never.
 
 use super::event::{Builder, Invocation};
 use super::models::Machine;
@@ -97,7 +101,7 @@ fn apply(value: &Plain, operation: &Operation) -> Option<(Plain, Plain)> {
 
 /// Tries every order, following the definition: an operation may be next if no other remaining one ended
 /// before it started.
-fn has_order_by_force(value: &Plain, left: &[&Operation]) -> bool {
+fn has_order_by_brute_force(value: &Plain, left: &[&Operation]) -> bool {
     if left.iter().all(|o| o.end.is_none()) {
         return true;
     }
@@ -112,7 +116,7 @@ fn has_order_by_force(value: &Plain, left: &[&Operation]) -> bool {
         let is_consistent = operation.end.is_none()
             || operation.verb == Verb::Write
             || operation.result.as_ref().is_none_or(|result| plain(result) == answer);
-        is_consistent && has_order_by_force(&after, &others)
+        is_consistent && has_order_by_brute_force(&after, &others)
     })
 }
 
@@ -125,7 +129,10 @@ struct Draft {
     length: u64,
     /// The delay from the operation's start to its effect.
     effect: u64,
+    /// 0 if the operation is lost before its effect, 1 if it is lost afterwards, and otherwise it is
+    /// answered.
     fate: u8,
+    /// 0 if the reply is falsified.
     corruption: u8,
 }
 
@@ -142,6 +149,7 @@ fn draft() -> impl Strategy<Value = Draft> {
     })
 }
 
+/// The sets of operations from which a history is drawn: for a register, a counter, appends and a hash.
 const FAMILIES: [&[Verb]; 4] = [
     &[Verb::Read, Verb::Read, Verb::Write, Verb::CompareAndSet, Verb::Delete],
     &[Verb::Read, Verb::Add, Verb::Add, Verb::Write],
@@ -232,7 +240,7 @@ fn the_search_agrees_with_trying_every_order() {
     let (mut good, mut bad, mut unknown) = (0, 0, 0);
     random_histories(6000, 1..8, |history| {
         let all: Vec<&Operation> = history.operations.iter().collect();
-        let expected = has_order_by_force(&Plain::default(), &all);
+        let expected = has_order_by_brute_force(&Plain::default(), &all);
         let report = check(history, Some(Model::Any), &mut Unlimited).unwrap();
         assert_eq!(report.verdict == Verdict::Linearizable, expected, "{:#?}", history.operations);
         assert_ne!(report.verdict, Verdict::Undecided);
@@ -246,7 +254,7 @@ fn the_search_agrees_with_trying_every_order() {
 /// The core is not linearizable, even if the freed writes may take effect at any time. Weakening one more
 /// operation makes it linearizable.
 #[test]
-fn a_core_fails_and_nothing_more_can_be_left_out() {
+fn the_core_of_a_counterexample_is_not_linearizable_and_is_minimal() {
     let (mut cores, mut smaller) = (0, 0);
     random_histories(4000, 4..12, |history| {
         let report = check(history, Some(Model::Any), &mut Unlimited).unwrap();
@@ -269,6 +277,7 @@ fn a_core_fails_and_nothing_more_can_be_left_out() {
     assert!(cores > 500 && smaller * 3 > cores, "{smaller} of {cores} cores are at most half");
 }
 
+/// Whether the counterexample's core is linearizable, once the operation `without` is freed too.
 fn core_has_order(history: &History, counterexample: &Counterexample, without: Option<u32>) -> bool {
     let mut machine = Machine::new(Model::Any);
     let mut items = Vec::new();
@@ -302,6 +311,8 @@ fn a_stale_read_is_shrunk_to_what_contradicts_it() {
     assert_eq!((&*counterexample.before, counterexample.begins), (&["2".to_owned()][..], Some(7)));
 }
 
+/// An addition of 1 has an unknown outcome. Each row has the results of two later reads, and whether they are
+/// linearizable.
 #[test]
 fn an_unknown_outcome_may_happen_late_or_never_but_once() {
     let lines = |reads: &str| {

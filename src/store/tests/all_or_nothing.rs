@@ -1,4 +1,9 @@
-//! A transaction or script that one of Quorate's limits stops has no effect.
+//! Tests that a transaction or script that one of Quorate's limits stops has no effect. This holds from
+//! feature level 6 (`ATOMICITY`) on, and not at level 5 (`CAPACITY`).
+//!
+//! A `Host` is a store with a simulated node around it, which moves values that exceed its cache to disk,
+//! where they are *cold*. `Host::settle` finishes that background work. `watch` and `exec` encode `WATCH` and
+//! `EXEC`, and `runs` says whether an `EXEC` passes its watch.
 
 use super::support::{apply_batch, ask, entry_after, keyspace, store_at};
 use super::transactions::{apply, batch_of, exec, runs, watch};
@@ -14,7 +19,8 @@ const STOP: &str = "SETRANGE stop 300000000 x";
 /// A script that runs the commands in `ARGV`, each preceded by its number of words, and ignores their errors.
 const INTERPRETER: &str = "local at = 1 while ARGV[at] do local n = tonumber(ARGV[at]) \
     redis.pcall(unpack(ARGV, at + 1, at + n)) at = at + n + 1 end return at";
-/// In the notation of `COMMANDS`.
+/// Command patterns in the notation of `COMMANDS`, separated by `|`. `line` replaces `K`, `N` and `V` with
+/// random key suffixes, numbers and values.
 const MORE_COMMANDS: &str = "PUBLISH channel V|RENAME list lK|RENAME lK list|RENAME hash hK|DEL list zset|COPY zset zK REPLACE|\
     SUNIONSTORE tK set tK|ZUNIONSTORE zK 2 zset zK|SMOVE tK tK V|LMOVE list lK LEFT RIGHT|LTRIM list 3 -4|LINSERT lK BEFORE V V|\
     HSETEX hash PX 700 FIELDS 1 N V|HPERSIST hK FIELDS 1 fK|PEXPIRE hK N|PEXPIRE list 3000|MOVE sK 1|HSET hK tag tK n N|\
@@ -168,7 +174,7 @@ fn errors_that_redis_has_too_stop_nothing() {
 
 /// Runs commands that each execute `SET done 1` and then exceed a limit. Returns after how many of them the
 /// key `done` exists.
-fn halves_left(level: u64) -> usize {
+fn partial_effects(level: u64) -> usize {
     let budget = "EVAL \"redis.call('SET', 'done', 1) pcall(string.rep, 'x', 2^30) while true do end\" 0";
     let reads = [&["SET done 1"][..], &["GET long"; 600]].concat();
     let bodies = [
@@ -177,22 +183,22 @@ fn halves_left(level: u64) -> usize {
         (0, batch_of(&[budget])),
         (1, transaction(&["SET done 1", "ZRANGESTORE copy zset 0 -1"])),
     ];
-    let leaves_half = |(memory_mib_max, body): &(u32, Vec<u8>)| {
+    let has_partial_effect = |(memory_mib_max, body): &(u32, Vec<u8>)| {
         let mut store = store_at(level);
         ask(&mut store, "SETRANGE long 60000 x");
         (0..300).for_each(|member| _ = ask(&mut store, &format!("ZADD zset 0 {member:01000}")));
         apply_batch(&mut store, Stamp(1), *memory_mib_max, body.clone());
         store.len() == 3
     };
-    bodies.iter().filter(|body| leaves_half(body)).count()
+    bodies.iter().filter(|body| has_partial_effect(body)).count()
 }
 
 #[test]
 fn each_kind_of_limit_undoes_the_earlier_steps() {
-    assert_eq!(halves_left(level::ATOMICITY), 0);
+    assert_eq!(partial_effects(level::ATOMICITY), 0);
 }
 
 #[test]
 fn entries_of_level_5_keep_their_earlier_steps() {
-    assert_eq!(halves_left(level::CAPACITY), 4);
+    assert_eq!(partial_effects(level::CAPACITY), 4);
 }

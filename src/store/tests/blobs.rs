@@ -1,4 +1,9 @@
-//! Large values in the store: editing, sharing, collection and uploads.
+//! Tests large values in the store: editing, sharing, garbage collection and uploads.
+//!
+//! A large value is stored in *chunks*, and a `Reference` lists them. An upload *stages* each chunk in its
+//! own log entry, and a `Staged` entry then runs the command. A read replies with a reference, whose bytes
+//! `Fetch` returns. The chunks of a replaced value stay for `GRACE_MS`, or for `HOLD_MS` after a `Hold`, and
+//! an unfinished upload for `LEASE_MS`. `TRANSACTIONS` is feature level 2, and `GROUPS` is 3.
 
 use super::support::{OPTIONS, apply_batch, entry_after, store_at, tick};
 use super::transactions::{restore, snapshot};
@@ -15,6 +20,7 @@ use quorate_resp::blob::{CHUNK_BYTES, GRACE_MS, HOLD_MS, Part, Reference, Window
 /// The size of the chunk counter, which is all that remains of large values in an emptied store.
 const COUNTER_BYTES: u64 = 140;
 
+/// Applies a batch of one command under a memory limit (0 for none), and returns the bytes of its reply.
 fn raw(store: &mut Store, memory_mib_max: u32, body: Vec<u8>) -> Vec<u8> {
     let replies = apply_batch(store, store.timestamp(), memory_mib_max, body);
     assert_eq!(replies.ends, [replies.bytes.len() as u32]);

@@ -1,5 +1,8 @@
-//! Tests collections against plain Rust collections, and the lifecycle of their pages.
-//! `tests/store/collections.rs` compares replies with Redis.
+//! Tests lists, sets, sorted sets and hashes against plain Rust collections, and the lifecycle of their
+//! pages. `tests/store/collections.rs` compares replies with Redis.
+//!
+//! A large collection is a tree of *pages*, each a record of its own. The pages of a deleted collection are
+//! *orphans*, which later log entries free. `TRANSACTIONS` is feature level 2, and `GROUPS` is 3.
 
 use super::fences::{default_class, definition};
 use super::support::{OPTIONS, apply_batch, ask, call, entry_after, store_at, tick};
@@ -40,6 +43,7 @@ fn filled(len: usize) -> Store {
     store
 }
 
+/// The counts of keys, pages and fields in a snapshot of the store.
 fn summary(store: &mut Store) -> Summary {
     inspect::snapshot([snapshot(store)], |_| ()).unwrap()
 }
@@ -299,6 +303,7 @@ fn random_picks_are_members_and_reach_all_of_them() {
     assert_eq!(ask(&mut store, "EXISTS s"), ":0");
 }
 
+/// `watch` encodes a `WATCH` of these keys, and `runs` says whether the following `EXEC` passes it.
 #[test]
 fn a_watch_sees_a_change_in_a_page_and_no_command_that_changes_nothing() {
     let mut store = filled(400);

@@ -1,5 +1,9 @@
-//! Tests purges, the log entries that erase the remains of deleted data: what they erase, and what they wait
-//! for.
+//! Tests *purges*, the log entries that erase the remains of deleted data: what they erase, and what they
+//! wait for. A *compaction* here is a series of purges until nothing remains.
+//!
+//! A *separator* is a key in an inner page of a collection's tree. It may still hold the name or score of a
+//! removed member, so from feature level 6 on a purge renews it. `CAPACITY` is level 5. Deleted data in these
+//! tests contains the word "gone".
 
 use super::support::{ORIGIN, ask, entry_after, keyspace, load, store_at, tick};
 use super::transactions::snapshot;
@@ -11,6 +15,7 @@ use quorate_core::wire::Entry;
 use quorate_core::wire::compaction::Marker;
 use quorate_resp::blob::GRACE_MS;
 
+/// Applies one purge entry.
 fn purge(store: &mut Store) {
     let batch = Marker::Purge.batch(ORIGIN, store.applied().0 + 1);
     let (origin, sequence, min_pending) = (batch.origin, batch.sequence, batch.min_pending);
@@ -33,6 +38,7 @@ fn compact(store: &mut Store, mut between: impl FnMut(&mut Store, &str)) {
     panic!("the compaction does not end");
 }
 
+/// Whether a snapshot of the store contains these bytes.
 fn has(store: &mut Store, bytes: &[u8]) -> bool {
     snapshot(store).windows(bytes.len()).any(|window| window == bytes)
 }
@@ -72,6 +78,8 @@ fn a_renewed_separator_lies_between_the_old_one_and_the_first_key() {
     }
 }
 
+/// Writes, copies and renames between the purges must not make the compaction miss a separator with a removed
+/// name.
 #[test]
 fn no_write_between_the_steps_hides_a_separator() {
     for seed in 0..4 {
@@ -133,6 +141,8 @@ fn below_level_6_separators_stay_and_are_reported() {
     assert!(!keyspace(&mut store).has_unerasable_remains() && !has(&mut store, b"gone"));
 }
 
+/// `a` and `b` share a chunk, and "gone" is appended only to `a`. After `a` is deleted, those bytes are
+/// erased once the grace period for its readers has passed.
 #[test]
 fn the_dead_end_of_a_shared_chunk_goes_once_its_readers_have_had_their_time() {
     let mut store = store_at(level::NEWEST);
@@ -151,7 +161,7 @@ fn the_dead_end_of_a_shared_chunk_goes_once_its_readers_have_had_their_time() {
 }
 
 #[test]
-fn it_waits_for_more_expired_keys_than_an_entry_deletes() {
+fn a_compaction_waits_for_more_expired_keys_than_one_entry_deletes() {
     let mut store = store_at(level::NEWEST);
     (0..10_000).for_each(|at| _ = ask(&mut store, &format!("SET gone{at} 1 PX 5")));
     tick(&mut store, Stamp(10));

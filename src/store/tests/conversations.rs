@@ -9,6 +9,8 @@ use quorate_resp::batch::FLAG_RESP3;
 /// The time at which the transcripts start: a day in 2026.
 const BEGINNING: u64 = 1_795_000_000_000;
 
+/// Replays a transcript on an empty store, and compares each reply with the recorded one. A transcript may
+/// also reset the store, switch to RESP3, or set the clock.
 fn check(text: &str) {
     let fresh = || Store::new(OPTIONS);
     let (mut store, mut flags, mut clock) = (fresh(), 0, Stamp(BEGINNING));

@@ -1,5 +1,9 @@
-//! Tests the work limit of an entry, and which commands a full store runs. Every entry also runs on a replica
-//! that produces no replies.
+//! Tests the work limit of a log entry, and which commands a full store still runs.
+//!
+//! *Work* is a deterministic measure of a command's CPU cost. It is *charged* to the entry, which refuses
+//! further costly commands once it has passed a limit. Feature level 3 (`GROUPS`) estimates the work of a few
+//! commands, and level 4 (`METERING`) also measures writes while they run. In replies, ` | ` separates the
+//! commands of a batch.
 
 use super::support::{OPTIONS, entry_after, keyspace, store_at};
 use super::transactions::{batch_of, exec, replies_to, restore, snapshot};
@@ -18,6 +22,7 @@ use std::collections::BTreeMap;
 const LEVELS: [u64; 2] = [level::GROUPS, level::METERING];
 const MODEL: &str = "DIM 5000 WORKERS 4 FAULTY 1 RULE median LR 0.1";
 
+/// Two replicas that apply the same entries. `silent` produces no replies.
 struct Pair {
     store: Store,
     silent: Store,
@@ -41,6 +46,8 @@ impl Pair {
         batch::write(&mut scope, Op::Scope, 0, [&rules[..]].into_iter());
         [Pair { memory_mib_max: 1, ..Pair::at(level::METERING) }, Pair { scope, ..Pair::at(level::METERING) }]
     }
+    /// Applies a batch on both replicas, checks that their work and digests are equal, and returns the
+    /// replies.
     fn apply(&mut self, body: Vec<u8>) -> String {
         let entry = entry_after(&self.store, Stamp(1000), [&self.scope[..], &body].concat());
         let entry = Entry { memory_mib_max: self.memory_mib_max, ..entry };
@@ -60,23 +67,28 @@ impl Pair {
         assert!(!self.apply(batch_of(lines)).split(" | ").any(|reply| reply.starts_with('-')));
         (self.memory_mib_max, self.scope) = limits;
     }
+    /// The work that was charged to the last entry.
     fn work(&mut self) -> u64 {
         state(&mut self.store).entry.work
     }
+    /// Pushes a worker's vector of 5000 values to the model `key`.
     fn push(&mut self, key: &str, round: u64, worker: u64) -> String {
         self.ask(&format!("MODEL.PUSH {key} {round} {worker} {}", "AAAA".repeat(5000)))
     }
 }
 
-/// `#` stands for each number below `count`.
+/// Repeats `pattern`, with `#` replaced by each number below `count`.
 fn each(pattern: &str, count: usize) -> String {
     (0..count).map(|number| format!(" {}", pattern.replace('#', &number.to_string()))).collect()
 }
 
+/// Whether the reply is a refusal because of the memory limit or a user's quota.
 fn is_full(reply: &str) -> bool {
     reply.starts_with("-OOM") || reply.starts_with("-QUOTA")
 }
 
+/// Each row has a command and the least work that it is charged at level 4. It must be charged less than
+/// twice that, and nothing at level 3.
 #[test]
 fn short_writes_on_much_data_are_charged_from_level_4_on() {
     for level in LEVELS {
@@ -168,8 +180,10 @@ fn the_copy_of_a_model_is_charged_for_aggregating_its_vectors_again() {
     assert_eq!(pair.apply(steps).matches("-TRYAGAIN").count(), 8);
 }
 
+/// Compares `ZUNION`, `ZINTER` and `ZDIFF` over random lists of keys, which may repeat, with results computed
+/// from ordinary maps.
 #[test]
-fn repeated_keys_and_many_small_ones_give_the_plain_result() {
+fn sorted_set_operations_on_repeated_and_small_keys_match_a_model() {
     let mut prng = Prng::from_seed(3);
     let sets: Vec<BTreeMap<u64, f64>> = [0, 3, 20, 20, 60]
         .map(|len| (0..len).map(|_| (prng.below(24), prng.below(1000) as f64 / 7.0)).collect())
@@ -205,7 +219,7 @@ fn repeated_keys_and_many_small_ones_give_the_plain_result() {
 
 /// Work proportional to the product of the two sizes would take minutes.
 #[test]
-fn one_command_takes_the_sum_of_its_sizes_and_not_their_product() {
+fn a_command_takes_time_linear_in_the_sizes_of_its_inputs() {
     let (mut pair, long) = (Pair::at(level::GROUPS), "p".repeat(1 << 19));
     pair.ask(&format!("SADD few{}", each(&format!("{long}#"), 8)));
     for op in ["SUNIONSTORE", "SINTERSTORE"] {
@@ -269,6 +283,8 @@ fn results_that_a_transaction_stores_count_against_the_limit() {
     assert_eq!(pair.apply(intersections), "[:1 :1 :1 :1]");
 }
 
+/// Each command in `allowed` must succeed on a full store: alone, in a transaction, and inside `ONCE`. Once
+/// the store is far above its limit, those that can add data are refused.
 #[test]
 fn a_full_store_runs_what_redis_allows_and_bounds_what_that_adds() {
     let setup = [
@@ -328,8 +344,10 @@ fn a_full_store_runs_what_redis_allows_and_bounds_what_that_adds() {
     }
 }
 
+/// `MODEL.CREATE` reserves the memory that training will need. It is refused if that does not fit, and
+/// otherwise the model's rounds succeed even after other keys have filled the store.
 #[test]
-fn a_model_is_refused_or_trains_on_whatever_else_fills_the_store() {
+fn a_model_that_was_accepted_can_train_in_a_full_store() {
     for mut pair in Pair::limited() {
         let reply = pair.ask("MODEL.CREATE m DIM 15000 WORKERS 4 FAULTY 1 RULE median LR 0.1");
         assert!(is_full(&reply) && reply.contains("needs 1266132 bytes") && pair.store.is_empty(), "{reply}");
@@ -362,6 +380,8 @@ fn a_model_reserves_nothing_at_level_3_or_beyond_a_lowered_limit() {
     }
 }
 
+/// In `patterns`, `,` separates the cases and `;` the commands of one case. `#` and `@` are replaced by every
+/// pair of `numbers`.
 #[test]
 fn extreme_numbers_overflow_nothing() {
     let setup = [

@@ -1,4 +1,6 @@
-//! Tests the eviction of keys in a class that is used as a cache.
+//! Tests the eviction of keys in a class that is used as a cache. The tests run at feature level 4
+//! (`METERING`) or 5 (`CAPACITY`). A large value is *uploaded*: its chunks arrive in several batches, and the
+//! last batch has the command that stores it.
 
 use super::blobs::upload_for;
 use super::support::{OPTIONS, apply_batch, ask, command, entry_after, load_into, tick};
@@ -19,6 +21,7 @@ fn cache(eviction: Eviction) -> Store {
     cache_at(level::METERING, eviction)
 }
 
+/// An empty store whose only member has voted for a memory quota of `LIMIT` with this eviction policy.
 fn cache_at(level: u64, eviction: Eviction) -> Store {
     let mut store = Store::new(OPTIONS).starting_at(level, NodeSet(0b10));
     let vote = Quota { version: 1, bytes: LIMIT, eviction }.vote(NodeId(1));
@@ -30,9 +33,11 @@ fn cache_at(level: u64, eviction: Eviction) -> Store {
     store
 }
 
-/// One of the replicas writes no replies, and often restarts from its snapshot.
+/// Two replicas apply the same random writes under each policy. One of them writes no replies, and often
+/// restarts from its snapshot. Their digests must stay equal. A key that is often read must survive unless
+/// the policy is random, and a key without a deadline unless the policy is `allkeys-*`.
 #[test]
-fn replicas_evict_the_same_keys_and_keep_what_the_policy_values() {
+fn replicas_evict_the_same_keys_and_follow_the_policy() {
     let levels = [level::METERING, level::CAPACITY];
     for (level, (policy, name)) in
         levels.into_iter().flat_map(|level| Eviction::ALL[1..].iter().map(move |it| (level, it)))
@@ -105,7 +110,7 @@ fn large_set(len: usize, wrap: impl Fn(&[u8]) -> Vec<u8>) -> Vec<Vec<u8>> {
     upload_for(&vec![b'v'; len], &[0; 8], |reference| wrap(&batch::encode(Op::Set, &[b"big", reference])))
 }
 
-/// The replies to the last batch.
+/// Applies the batches, and returns the replies to the last one.
 fn run(store: &mut Store, batches: Vec<Vec<u8>>) -> String {
     let replies = batches.into_iter().map(|body| apply_batch(store, Stamp(1000), 0, body).bytes);
     String::from_utf8(replies.reduce(|_, last| last).unwrap()).unwrap()
@@ -153,6 +158,8 @@ fn an_upload_evicts_only_once_its_command_has_stored_it() {
     assert!((25..36).contains(&store.len()) && store.memory() <= LIMIT, "{}", store.len());
 }
 
+/// Each row has a policy and a write that it refuses without evicting anything, because `big` cannot be
+/// evicted: it is the write's own key, or it has no deadline.
 #[test]
 fn a_write_must_fit_beside_its_own_key_and_beside_the_keys_that_cannot_go() {
     let value = "v".repeat(600_000);

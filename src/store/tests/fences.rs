@@ -1,4 +1,7 @@
-//! Tests the catalog and the fences (the key prefixes that a group refuses) as replicated state.
+//! Tests the catalog and the fences as replicated state. A *fence* is a key prefix that a group refuses,
+//! because another class owns it. The internal command `SET` commits the next catalog in group 1, and `FENCE`
+//! makes a group adopt the fences of a catalog. `genesis` is a cluster's first catalog. Classes need feature
+//! level 3 (`GROUPS`).
 
 use super::support::{OPTIONS, call, command, entry_after, store_at};
 use super::transactions::{apply, batch_of, exec, restore, runs, snapshot, transferred, watch};
@@ -50,6 +53,7 @@ pub(crate) fn catalog(protocol: &str, version: u64, classes: &[&str]) -> Catalog
     Catalog { version, ..Catalog::genesis(ClusterId([7; 16]), default_class(protocol, 2), &definitions) }
 }
 
+/// The empty store of group number `group` in this catalog.
 pub(crate) fn store_of(genesis: &Catalog, group: u32) -> Store {
     let group = GroupId(group);
     Store::new(Options { group, ..OPTIONS }).of_class(genesis, genesis.class_of(group).unwrap())
@@ -60,6 +64,7 @@ fn signed(mut catalog: Catalog, key: &SigningKey) -> Catalog {
     catalog
 }
 
+/// Applies the internal command `opcode` with `catalog` as its argument, and returns the reply.
 fn send(store: &mut Store, opcode: u8, catalog: &Catalog) -> String {
     apply(store, batch(opcode, &[&catalog.encode()]).to_vec())
 }
@@ -102,6 +107,8 @@ fn a_transaction_with_a_fenced_key_changes_nothing() {
     assert!(!runs(&mut store, 1, 1), "its WATCH has failed");
 }
 
+/// A group fences the classes whose prefixes extend its own. Group 2 belongs to the class `a`, 3 to `ab`, and
+/// 5 to `c`. Each result says which of the eight keys the group refuses.
 #[test]
 fn a_group_fences_the_classes_below_its_own() {
     let genesis = catalog("raft", 0, &["a:raft:a:", "ab:raft:a:b", "abc:raft:a:bc", "c:raft:c"]);
@@ -214,7 +221,8 @@ fn routed() -> Store {
     store
 }
 
-fn is_routed(mut store: Store) {
+/// Asserts that `store` has the state of `routed()`.
+fn assert_is_routed(mut store: Store) {
     assert_eq!(store.digest(), routed().digest());
     assert!(store.catalog().is_some_and(|catalog| catalog.is_signed_by(operator().public())));
     assert_eq!(["a:1", "b:1", "c"].map(|key| is_fenced(&mut store, key)), [true, true, false]);
@@ -223,8 +231,8 @@ fn is_routed(mut store: Store) {
 
 #[test]
 fn snapshots_digests_and_transfers_cover_the_fences() {
-    is_routed(restore(&snapshot(&mut routed())));
-    is_routed(restore(&transferred(&mut routed())));
+    assert_is_routed(restore(&snapshot(&mut routed())));
+    assert_is_routed(restore(&transferred(&mut routed())));
     let [mut plain, mut one, mut other] =
         [&[][..], &["a:raft:a:"], &["a:raft:b:"]].map(|classes| store_of(&catalog("raft", 0, classes), 1));
     assert_eq!(plain.digest(), Store::new(OPTIONS).digest());
@@ -238,7 +246,7 @@ fn a_stored_snapshot_with_a_catalog_opens() {
     let hex: String = include_str!("snapshot_with_catalog.hex").split_whitespace().collect();
     let bytes = quorate_core::base::hex::from_hex(&hex).unwrap();
     assert!(bytes.starts_with(b"QUOSNAP5"));
-    is_routed(restore(&bytes));
+    assert_is_routed(restore(&bytes));
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] ^= 0x81;

@@ -1,4 +1,8 @@
-//! The deadlines of hash fields over time. `tests/store/collections.rs` compares the replies with those of Redis.
+//! Tests the expiry of hash fields over time. `tests/store/collections.rs` compares the replies with those of
+//! Redis.
+//!
+//! An expired field is invisible at once, but later entries free (*purge*) it, a bounded number at a time.
+//! Field expiry needs feature level 5 (`CAPACITY`); `METERING` is level 4.
 
 use super::support::{OPTIONS, apply_batch, ask, call, keyspace, store_at, tick};
 use super::transactions::{batch_of, exec, restore, runs, snapshot, transferred, watch};
@@ -8,6 +12,7 @@ use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::base::{Prng, SharedCounter, Stamp, level};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Advances the log's time to `now`, in milliseconds, and then runs the command.
 fn at(store: &mut Store, now: u64, line: &str) -> String {
     if store.timestamp().0 < now {
         call(store, Stamp(now), 0, &argv("DEL nothing"));
@@ -15,7 +20,7 @@ fn at(store: &mut Store, now: u64, line: &str) -> String {
     ask(store, line)
 }
 
-/// `#` stands for each number below `count`.
+/// Repeats `pattern`, with `#` replaced by each number below `count`.
 fn each(pattern: &str, count: usize) -> String {
     (0..count).map(|number| format!(" {}", pattern.replace('#', &number.to_string()))).collect()
 }
@@ -33,10 +38,12 @@ fn behind_with_purging() -> Store {
     store
 }
 
+/// Runs each step, a command with its expected reply, at the time `now`.
 fn assert_replies(store: &mut Store, now: u64, steps: &[(&str, &str)]) {
     steps.iter().for_each(|(line, reply)| assert_eq!(at(store, now, line), *reply, "{line}"));
 }
 
+/// Removes all keyspace events, and returns the names of those for the key `h`.
 fn take_events(store: &mut Store) -> String {
     let events = keyspace(store).events();
     let own = events.iter().filter(|event| event.subject == b"h");
@@ -122,6 +129,7 @@ fn entries_without_commands_free_fields_in_bounded_steps() {
     assert_eq!((store.next_deadline(), store.len(), store.memory()), (None, 0, 0));
 }
 
+/// Each row has a time, a command, and the keyspace events expected for `h`.
 #[test]
 fn changes_and_expiry_leave_the_events_of_redis() {
     let mut store = Store::new(OPTIONS);
@@ -185,6 +193,7 @@ fn an_index_loses_a_field_when_it_expires() {
     assert_eq!((store.memory(), store.digest()), (restored.memory(), restored.digest()));
 }
 
+/// A deadline takes memory. A full store still sets some, until it exceeds its limit by a fixed margin.
 #[test]
 fn a_full_store_sets_deadlines_within_its_margin() {
     let (mut store, name) = (Store::new(OPTIONS), "n".repeat(1 << 20));

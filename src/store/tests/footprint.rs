@@ -5,7 +5,8 @@ use crate::Store;
 use crate::table::footprint::ROUNDING_BYTES;
 use quorate_core::base::Prng;
 
-/// The number of rounds, and the commands of each. `#` is the round, `?` a random word of a skewed distribution, and `<n>` n bytes.
+/// The data sets to measure: a number of rounds, and the commands of each round, separated by `;`. `#` is the
+/// round's number, `?` a random word of a skewed distribution, and `<n>` n random letters.
 const SHAPES: &[(usize, &str)] = &[
     (3000, "SET key:# v"),
     (3000, "SET key:# <100> EX 1000"),
@@ -48,6 +49,7 @@ const INDEXES: &[(&str, &str)] = &[
     ("f VECTOR HNSW 8 TYPE UINT8 DIM 8 DISTANCE_METRIC L2 EF_CONSTRUCTION 1", "f <8>"),
 ];
 
+/// Runs `commands`, written as in `SHAPES`, `rounds` times.
 fn run(store: &mut Store, rounds: usize, commands: &str) {
     let prng = &mut Prng::from_seed(1);
     for (round, command) in (0..rounds).flat_map(|round| commands.split(';').map(move |it| (round, it))) {

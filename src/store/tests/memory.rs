@@ -49,7 +49,7 @@ fn only_commands_that_could_exceed_the_memory_limit_are_refused() {
 
 /// A command's growth is never underestimated, whatever state it runs on.
 #[test]
-fn no_command_passes_the_bound() {
+fn no_command_exceeds_the_memory_limit() {
     let (mut store, mut prng, mut refused) = (Store::new(OPTIONS), Prng::from_seed(5), 0);
     for _ in 0..20_000 {
         let (key, other, long) = (prng.below(3_000), prng.below(40), "v".repeat(prng.below(900) as usize));

@@ -1,4 +1,9 @@
-//! The `MODEL.*` commands as the log carries them. In a command, `[1,2]` stands for the bytes of that vector.
+//! Tests the `MODEL.*` commands by applying log entries to a store.
+//!
+//! A *model* is a key for distributed training. In each *round*, its n workers push one vector each, and a
+//! *rule* such as the median aggregates them, tolerating f faulty workers. With a learning rate (`LR`), the
+//! aggregate then updates the model's parameters. In a test's command, `[1,2]` stands for the bytes of that
+//! vector. `TRANSACTIONS` is feature level 2, and `GROUPS` is level 3.
 
 use super::support::{OPTIONS, command, entry_after, load, store_at, tick};
 use super::transactions::{restore, snapshot, transferred};
@@ -46,6 +51,7 @@ fn run(store: &mut Store, entry: &Entry) -> Vec<u8> {
     replies.bytes
 }
 
+/// Runs one command, and returns the bytes of its reply.
 fn raw(store: &mut Store, line: &str) -> Vec<u8> {
     run(store, &next_entry(store, body(&[line], 0)))
 }
@@ -54,7 +60,7 @@ fn ask(store: &mut Store, line: &str) -> String {
     render(&raw(store, line)).unwrap().0
 }
 
-/// Each reply must begin with its text.
+/// Runs each command, and asserts that its reply begins with the text beside it.
 #[track_caller]
 fn expect(store: &mut Store, calls: &[(&str, &str)]) {
     for (line, expected) in calls {
@@ -77,7 +83,8 @@ fn push_all(store: &mut Store, round: u64, values: &[f32]) {
     }
 }
 
-/// The vector that the reply ends with. One in chunks is fetched, as a front end does.
+/// Runs a command, and returns the vector at the end of its reply. If the reply only refers to stored chunks,
+/// they are fetched, as a front end would do.
 #[track_caller]
 fn vector(store: &mut Store, line: &str) -> Vec<f32> {
     let mut reply = raw(store, line);
@@ -135,6 +142,7 @@ fn a_round_closes_with_its_last_vector_and_info_describes_it() {
     assert_eq!(vector(&mut store, "MODEL.PARAMS m BLOCK 0 VERSION 0"), [10.0]);
 }
 
+/// Each row has the options of `MODEL.CREATE` and the beginning of the expected error.
 #[test]
 fn invalid_options_are_refused_with_the_value_and_the_limit() {
     let mut store = Store::new(OPTIONS);
@@ -230,7 +238,7 @@ fn a_deadline_closes_a_round_only_with_n_minus_f_vectors_and_outlives_a_restore_
 }
 
 #[test]
-fn with_staleness_a_vector_may_be_early_or_late_and_a_worker_still_has_one_place() {
+fn with_staleness_a_vector_may_be_early_or_late_but_a_round_takes_one_per_worker() {
     let mut store = created(&format!("{WITH_DEADLINE} STALENESS 1"));
     push_all(&mut store, 1, &[10.0, 20.0]);
     expect(&mut store, &[("MODEL.PUSH m 2 0 [0]", "-EARLY")]);
@@ -291,6 +299,8 @@ fn parameters_follow_sgd_with_momentum_and_retention_is_bounded() {
     assert_eq!(vector(&mut store, "MODEL.PARAMS m"), [f32::MIN]);
 }
 
+/// Each row has the sender, a command, and the beginning of the expected reply. Senders 64 and 65 are native
+/// clients, and 2 is a node.
 #[test]
 fn a_native_client_gets_one_worker_id_and_keeps_it() {
     let from = |store: &mut Store, node: u8, line: &str| {
@@ -361,7 +371,8 @@ fn a_push_beyond_the_memory_limit_is_refused() {
     assert_eq!(replies, [b"+OK", b"+OK", b"-OO"]);
 }
 
-/// One replica works in steps beside a snapshot, the other in one call and from a restored state.
+/// One replica aggregates in steps while it takes a snapshot. The other is restored from a snapshot, and
+/// aggregates in one call. The results must be equal bit for bit.
 #[test]
 fn a_large_round_is_aggregated_in_steps_with_the_bits_of_one_call_and_its_chunks_are_freed() {
     const DIMENSION: usize = 70_001;
@@ -427,7 +438,7 @@ fn meta_that_looks_like_a_reference_is_only_bytes() {
     assert!(raw(&mut store, "MODEL.INFO n").windows(forged.len()).any(|window| window == forged));
 }
 
-/// The record and the results of the kernels are replicated state.
+/// The model's record and the numerical results of aggregation are replicated state, so they must not change.
 #[test]
 fn the_format_is_stable() {
     let mut store =
@@ -492,8 +503,10 @@ fn monna_waits_for_its_trusted_worker() {
     assert!(ask(&mut store, "MODEL.CLOSE m 1").contains("the trusted worker 4 is missing"));
 }
 
+/// Rules such as `mda` and `smea` need feature level 4. Their cost grows quickly with f, so they limit it.
+/// Each row has options and a part of the expected reply.
 #[test]
-fn the_further_rules_need_level_4_and_a_search_of_bounded_length() {
+fn the_newer_rules_need_level_4_and_limit_the_number_of_faulty_workers() {
     let create = |level, options: &str| ask(&mut store_at(level), &format!("MODEL.CREATE m DIM 1 {options}"));
     assert!(create(level::GROUPS, "WORKERS 3 FAULTY 1 RULE mda").ends_with("centered-clip, bulyan"));
     assert!(create(level::GROUPS, "WORKERS 3 FAULTY 1 RULE mean ARC").ends_with("INIT, META"));
@@ -511,7 +524,7 @@ fn the_further_rules_need_level_4_and_a_search_of_bounded_length() {
 }
 
 #[test]
-fn the_further_stages_have_a_fixed_stored_form() {
+fn the_options_arc_and_bucket_have_a_fixed_stored_form() {
     let mut store = created("MODEL.CREATE m DIM 1 WORKERS 7 FAULTY 1 RULE smea ARC BUCKET 3");
     let head = format!("01000000070001000c000000{}010200", "00".repeat(20 + 7));
     assert!(to_hex(&snapshot(&mut store)).contains(&head));

@@ -1,5 +1,10 @@
-//! Tests *named* commands: those that `ONCE` wraps with a client id and a sequence number, so that they run
-//! at most once.
+//! Tests *named* commands: those that `ONCE` wraps with a *name* (a client id and a sequence number), so that
+//! they run at most once.
+//!
+//! A client id such as `1000-a` begins with its creation time in milliseconds. The store keeps a hidden
+//! *record* for each client, with the replies to its last `WINDOW` commands. From feature level 6 on, a name
+//! also carries its *owner*, the user who sent it. The other levels used here are `TRANSACTIONS` (2),
+//! `GROUPS` (3), `METERING` (4) and `CAPACITY` (5).
 
 use super::support::{OPTIONS, apply_batch, call, entry_after, store_at, tick};
 use super::transactions::{batch_of, restore, snapshot, transferred, watch};
@@ -27,7 +32,7 @@ pub(crate) fn name(client: &str, sequence: u64) -> Name<'_> {
     }
 }
 
-/// Wraps the only command of `body`.
+/// Wraps the only command of `body` in a `ONCE` with this name.
 pub(crate) fn wrap(name: Name, flags: u8, body: &[u8]) -> Vec<u8> {
     let (command, mut buffer, mut out) = (Reader::new(body).next().unwrap(), [0; _], Vec::new());
     let name = Name { op: command.op, ..name }.encode(&mut buffer);
@@ -35,10 +40,12 @@ pub(crate) fn wrap(name: Name, flags: u8, body: &[u8]) -> Vec<u8> {
     out
 }
 
+/// Encodes a transaction of connection 1. `token` identifies its `WATCH`, or is 0 for none.
 pub(crate) fn exec(token: u64, steps: &[&str]) -> Vec<u8> {
     super::transactions::exec(1, token, &batch_of(steps))
 }
 
+/// Applies a batch, and returns the bytes of its replies.
 fn raw(store: &mut Store, body: Vec<u8>) -> Vec<u8> {
     let replies = apply_batch(store, NOW, 0, body);
     assert_eq!(replies.ends.last(), Some(&(replies.bytes.len() as u32)));
@@ -53,10 +60,13 @@ fn once(store: &mut Store, name: Name, line: &str) -> String {
     ask(store, wrap(name, 0, &batch_of(&[line])))
 }
 
+/// Runs a command without `ONCE`.
 fn plain(store: &mut Store, line: &str) -> String {
     call(store, NOW, 0, &argv(line))
 }
 
+/// The last argument of `PUBLISH` is the number of receivers that the node has counted. Each row has a level
+/// and the beginning of the reply to a retry with another number.
 #[test]
 fn a_publish_can_be_retried_through_a_node_with_other_receivers_from_level_4_on() {
     for (level, retry) in [(level::GROUPS, "-ERR sequence"), (level::METERING, "[:2]")] {
@@ -127,8 +137,10 @@ fn replies_of_collections_get_their_resp2_shapes() {
     }
 }
 
+/// The first attempt of a named transaction to reach the log decides its outcome for all attempts. Token 99
+/// stands for a watch that the store does not know.
 #[test]
-fn a_retry_with_a_broken_watch_settles_a_watched_transaction() {
+fn all_attempts_of_a_watched_transaction_get_the_outcome_of_the_first() {
     let mut store = Store::new(OPTIONS);
     let attempt = |store: &mut Store, sequence, token| {
         ask(store, wrap(name(CLIENT, sequence), 0, &exec(token, &["INCR n"])))
@@ -188,6 +200,7 @@ fn evicted_clients_are_refused_also_after_a_restore_and_new_ones_are_served() {
     assert_eq!(once(&mut store, name("1200-new", 1), "INCR n"), ":201");
 }
 
+/// A name that `user` owns, in a group with a memory quota of 64 KiB.
 fn of_user<'a>(user: &str, client: &'a str, sequence: u64) -> Name<'a> {
     Name { quota: 64 << 10, ..name(client, sequence) }.owned_by(Owner::of_user(user))
 }
@@ -235,6 +248,7 @@ fn only_the_owner_gets_a_recorded_reply() {
     assert!(once(&mut store, name(CLIENT, 1), "INCR other").starts_with("-ERR sequence 1"));
 }
 
+/// The owner is encoded in the upper bits of the name's quota. Below level 6 it must not change the state.
 #[test]
 fn below_level_6_an_owner_is_only_a_large_quota() {
     let digest = |name: Name| {

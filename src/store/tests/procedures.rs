@@ -1,5 +1,10 @@
-//! Tests the procedures that change the catalog, against one store per group, with interruptions, concurrent
-//! changes and clients that write meanwhile.
+//! Tests the procedures that create and drop classes, with interruptions, concurrent changes and clients that
+//! write meanwhile.
+//!
+//! A *procedure* is a state machine that issues *calls* (batches) to groups. To create a class, it scans the
+//! parent class for keys with the new prefix, *fences* the prefix (makes the parent's groups refuse it), and
+//! scans again. A key would be *hidden* if the catalog routed it to another group than the one that stores
+//! it.
 
 use super::fences::{default_class, definition, operator};
 use super::named::{name, wrap};
@@ -18,6 +23,7 @@ use quorate_core::wire::hop::Failure;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// A cluster with one store for each group. `genesis` is its first catalog.
 struct World {
     genesis: Arc<Catalog>,
     cluster: Cluster,
@@ -48,6 +54,7 @@ impl World {
         self.stores.get(&GROUP_ONE).and_then(Store::catalog).unwrap_or(&self.genesis).clone()
     }
 
+    /// Creates and deletes stores to match the committed catalog.
     fn reconcile(&mut self) {
         let catalog = self.catalog();
         self.stores.retain(|id, _| catalog.class_of(*id).is_some());
@@ -101,6 +108,7 @@ impl World {
         (reply == "+OK").then_some(group)
     }
 
+    /// The name and state of each class other than the default class.
     fn names(&self) -> Vec<String> {
         self.catalog().classes[1..]
             .iter()
@@ -190,6 +198,9 @@ fn dropping_a_class_without_quorum_hands_its_children_to_its_parent() {
     );
 }
 
+/// When a prefix moves to other groups, the `ONCE` records stay behind. The catalog therefore stores a
+/// *handover*, whose *horizon* is the time up to which client ids are refused for that prefix. It must cover
+/// every client that the former groups have seen. Runs at feature level 6 (`ATOMICITY`).
 #[test]
 fn a_handover_covers_every_client_of_the_former_groups() {
     let mut world = World::new("raft", 2);
@@ -245,6 +256,8 @@ fn fences_of_a_version_that_never_committed_are_replaced() {
     assert!((0..12).all(|number| world.write(world.genesis.clone(), &format!("a:{number}")).is_none()));
 }
 
+/// Tests the partial procedures `prepare`, `publish` and `probe`. They report the committed catalog, and have
+/// at most `CALLS_OPEN_MAX` calls open.
 #[test]
 fn single_steps_report_the_committed_catalog_and_bound_their_calls() {
     let mut world = World::new("raft", 200);
@@ -318,7 +331,7 @@ fn concurrent_changes_never_hide_a_key_and_can_all_be_undone() {
 }
 
 #[test]
-fn definitions_are_refused_with_value_limit_and_cure() {
+fn an_invalid_definition_gets_an_error_with_the_value_the_limit_and_a_remedy() {
     let world = World::new("raft", 1);
     let refusal = |cluster: &Cluster, definition: Definition| {
         let mut change = Change::new(Request::Create(definition), cluster.clone())?;

@@ -88,7 +88,8 @@ fn restored(id: SnapshotId, chunks: &[Bytes]) -> Store {
     store
 }
 
-fn same(one: &mut Store, other: &mut Store) {
+/// Asserts that the two stores have equal states.
+fn assert_same_state(one: &mut Store, other: &mut Store) {
     let numbers = |s: &Store| (s.applied(), s.timestamp(), s.len(), s.memory(), s.next_deadline());
     assert_eq!(numbers(one), numbers(other));
     assert_eq!(one.sessions(), other.sessions());
@@ -99,27 +100,27 @@ fn same(one: &mut Store, other: &mut Store) {
 fn equal_logs_make_equal_states_whatever_snapshots_came_between() {
     for seed in 0..20 {
         let mut prng = Prng::from_seed(seed ^ 0xABCD);
-        let (mut straight, mut winding) = (Store::new(OPTIONS), Store::new(OPTIONS));
+        let (mut uninterrupted, mut restarted) = (Store::new(OPTIONS), Store::new(OPTIONS));
         for entry in random_log(seed, 400) {
             // One replica produces replies, and the other does not.
             let mut replies = Replies::default();
-            let admitted = straight.apply(&entry, Some(&mut replies));
-            assert_eq!(winding.apply(&entry, None), admitted);
+            let admitted = uninterrupted.apply(&entry, Some(&mut replies));
+            assert_eq!(restarted.apply(&entry, None), admitted);
             if prng.chance(1, 40) {
-                let (id, chunks) = snapshot_of(&mut winding);
-                winding = restored(id, &chunks);
+                let (id, chunks) = snapshot_of(&mut restarted);
+                restarted = restored(id, &chunks);
             }
             if prng.chance(1, 10) {
-                if straight.digesting().is_none() {
-                    straight.begin_digest();
+                if uninterrupted.digesting().is_none() {
+                    uninterrupted.begin_digest();
                 }
-                straight.digest_step(prng.below(3_000) as usize);
-                winding.drop_step(prng.below(50) as usize);
+                uninterrupted.digest_step(prng.below(3_000) as usize);
+                restarted.drop_step(prng.below(50) as usize);
             }
         }
-        straight.check();
-        same(&mut straight, &mut winding);
-        assert!(straight.sessions().len() == 2 && 10 < straight.len());
+        uninterrupted.check();
+        assert_same_state(&mut uninterrupted, &mut restarted);
+        assert!(uninterrupted.sessions().len() == 2 && 10 < uninterrupted.len());
     }
 }
 
@@ -155,7 +156,7 @@ fn a_snapshot_taken_while_writes_go_on_is_the_state_at_its_slot() {
         chunks.extend(std::iter::from_fn(|| store.snapshot_chunk()));
         store.end_snapshot();
         store.check();
-        same(&mut restored(id, &chunks), &mut twin);
+        assert_same_state(&mut restored(id, &chunks), &mut twin);
         while 0 < store.drop_step(10) {}
     }
 }
@@ -169,7 +170,7 @@ fn flush(store: &mut Store) {
 }
 
 #[test]
-fn the_digest_depends_on_what_is_stored_and_not_on_how_it_came() {
+fn the_digest_depends_on_the_state_and_not_on_the_order_of_writes() {
     let (mut one, mut other) = (Store::new(OPTIONS), Store::new(OPTIONS));
     for i in 0..500 {
         call(&mut one, Stamp(1), 0, &argv(&format!("SET key{i} {i}")));
@@ -250,7 +251,7 @@ fn an_inspection_counts_what_is_there_and_refuses_damage() {
 }
 
 #[test]
-fn any_bytes_are_survived_by_the_loader() {
+fn the_loader_refuses_randomly_damaged_snapshots_without_a_panic() {
     let mut store = Store::new(OPTIONS);
     for i in 0..50 {
         call(&mut store, Stamp(5), 0, &argv(&format!("HSET h{i} f v g w")));
@@ -336,7 +337,7 @@ fn writes_among_reads_and_damaged_batches_do_no_harm() {
 }
 
 #[test]
-fn expired_keys_are_purged_by_the_log_and_bounded_at_a_time() {
+fn each_entry_purges_a_bounded_number_of_expired_keys() {
     let mut store = Store::new(OPTIONS);
     for i in 0..300 {
         call(&mut store, Stamp(1), 0, &argv(&format!("SET k{i} v PX {}", 10 + i % 7)));
@@ -355,7 +356,7 @@ fn expired_keys_are_purged_by_the_log_and_bounded_at_a_time() {
 }
 
 #[test]
-fn a_random_key_is_any_key_alike_few_or_many() {
+fn randomkey_is_uniform_with_few_and_with_many_keys() {
     // Tests fewer keys than buckets, about as many, and several per bucket. Every eighth key is invisible.
     for keys in [8, 64, 800] {
         let mut store = Store::new(OPTIONS);
@@ -418,7 +419,7 @@ fn scan_resumes_within_a_long_bucket_from_level_4_on() {
 }
 
 #[test]
-fn cursors_return_what_was_there_from_first_to_last() {
+fn a_scan_returns_everything_that_exists_from_its_start_to_its_end() {
     let mut prng = Prng::from_seed(2);
     let mut store = Store::new(OPTIONS);
     for i in 0..500 {

@@ -1,5 +1,9 @@
 //! Tests the transfer of snapshots bucket by bucket: only differing buckets are sent, and only certified data
 //! becomes the state.
+//!
+//! A *bucket* is one range of key hashes. A snapshot's *manifest* has the hash of each bucket, and is
+//! *certified* if it matches the state digest that a quorum agreed on. An `Index` adds each bucket's position
+//! in the file. *Poisoned* data has been altered by the sender.
 
 use super::support::{call, tick};
 use crate::keyspace::transfer::{ChunkOutcome, Gathering, Next, ResponseState};
@@ -18,6 +22,7 @@ fn put(store: &mut Store, number: usize, value: u8) {
     let argv = [b"SET".to_vec(), format!("key-{number}").into_bytes(), vec![value; 1000]];
     call(store, Stamp(5), 0, &argv);
 }
+/// Takes a snapshot, and returns its id and bytes.
 fn file(store: &mut Store) -> (SnapshotId, Vec<u8>) {
     let id = store.begin_snapshot();
     assert!(store.snapshot_step(usize::MAX));
@@ -122,7 +127,8 @@ fn poisoned_state_transfer_fits_no_bucket() {
     }
 }
 
-/// A bucket is held in memory until it is complete, so the sender must not be able to choose its length.
+/// A bucket is held in memory until it is complete, so the sender must not be able to choose its length. Each
+/// row has the length that the sender claims, and the receiver's verdict.
 #[test]
 fn a_range_that_claims_more_than_its_certified_length_is_not_waited_for() {
     let Pair { new: (new, index), id, digest, .. } = pair();

@@ -1,4 +1,9 @@
-//! Tests the limits on the length of replies.
+//! Tests the limits on the length of one reply (`REPLY_BYTES_MAX`) and of all replies to a batch
+//! (`BATCH_REPLIES_MAX`).
+//!
+//! It also tests the sizes from which front ends predict those lengths: the *extent* (the sizes of the
+//! largest key, string and record) and the *bounds* (such sizes for each range of key hashes). `CAPACITY` is
+//! feature level 5.
 
 use super::support::{OPTIONS, call, command, entry_after, store_at};
 use super::transactions::{apply, batch_of};
@@ -40,7 +45,7 @@ fn beginnings(replies: &Replies) -> Vec<String> {
 }
 
 #[test]
-fn a_reply_that_is_too_long_for_itself_is_an_error_and_the_others_of_its_batch_are_made() {
+fn an_oversized_reply_becomes_an_error_without_affecting_the_rest_of_its_batch() {
     let mut store = store();
     let (mut body, mut replies) = (Vec::new(), Replies::default());
     for line in ["GET long", "HGETALL wide", "GET long", "HLEN wide"] {
@@ -55,7 +60,7 @@ fn a_reply_that_is_too_long_for_itself_is_an_error_and_the_others_of_its_batch_a
 
 /// A write that took effect is never reported as if it had not, even if its reply is dropped.
 #[test]
-fn beyond_the_bound_of_a_batch_reads_are_to_be_asked_again_and_writes_say_that_they_took_effect() {
+fn beyond_the_reply_limit_of_a_batch_reads_get_tryagain_and_writes_indeterminate() {
     let mut store = store();
     let mut body = Vec::new();
     let fitting = BATCH_REPLIES_MAX / VALUE_BYTES - 1;
@@ -77,7 +82,7 @@ fn beyond_the_bound_of_a_batch_reads_are_to_be_asked_again_and_writes_say_that_t
 
 /// Deleted values no longer inflate the bound on the length of replies.
 #[test]
-fn the_extent_and_the_bounds_of_keys_fall_when_what_was_large_goes() {
+fn the_extent_and_the_bounds_shrink_when_a_large_value_is_removed() {
     let mut store = Store::new(OPTIONS);
     let bounds = OPTIONS.bounds();
     let mut at = 0;
@@ -124,7 +129,7 @@ fn the_extent_covers_what_is_stored_and_is_forgotten_with_it() {
 
 /// Discarded replies count too, because building them took work.
 #[test]
-fn a_batch_cannot_have_long_replies_made_and_thrown_away_without_end() {
+fn discarded_replies_count_against_the_limit_of_a_batch() {
     let (mut store, mut body, mut replies) = (store(), Vec::new(), Replies::default());
     for line in ["HGETALL wide"; 100].iter().chain(&["GET long", "INCR n"]) {
         command(&mut body, 0, &argv(line));
@@ -152,6 +157,7 @@ fn elements_that_are_examined_but_not_returned_count_too() {
     assert!(found[10_000].starts_with("*2") && found[10_999].starts_with("-TRYAGAIN"), "{:?}", found.last());
 }
 
+/// Each row has the commands that add an element, pop one, and count them.
 #[test]
 fn a_pop_whose_reply_would_be_lost_removes_nothing() {
     for (add, pop, len) in [
@@ -181,6 +187,8 @@ fn a_write_returns_the_old_string_or_leaves_it() {
     assert_eq!(beginnings(&replies)[30..], ["$1048576\r\nvvvv", refused, refused, refused, ":1048576\r\n"]);
 }
 
+/// Earlier writes have used up the batch's space for replies, so a transaction with a long reply is refused
+/// before it changes anything.
 #[test]
 fn the_replies_of_other_writes_refuse_a_transaction_whole() {
     let mut store = store();

@@ -10,6 +10,7 @@ use quorate_core::base::{SharedCounter, Stamp};
 use quorate_resp::Op;
 use quorate_resp::named::{ClientId, NAME_BYTES_MAX, Name};
 
+/// Advances the log's time to `now`, runs the command, and returns its reply.
 fn say_at(store: &mut Store, now: u64, line: &str) -> String {
     tick(store, Stamp(now));
     call(store, Stamp(now), 0, &line.split(' ').map(Vec::from).collect::<Vec<_>>())
@@ -19,6 +20,7 @@ fn say(store: &mut Store, line: &str) -> String {
     say_at(store, 1000, line)
 }
 
+/// Each row has the log's time in milliseconds, a command, and the expected reply.
 #[test]
 fn ids_and_idle_times_follow_the_log() {
     let mut store = Store::new(OPTIONS);
@@ -65,6 +67,7 @@ fn a_long_stream_survives_snapshots_and_gives_its_memory_back() {
     assert!(store.memory() < 2000, "{}", store.memory());
 }
 
+/// A command inside `ONCE` gets the same reply as without it, and so does its retry.
 #[test]
 fn a_named_read_or_pop_has_the_reply_of_a_plain_one_and_repeats_it() {
     let (mut plain, mut named) = (Store::new(OPTIONS), Store::new(OPTIONS));
@@ -95,6 +98,8 @@ fn a_named_read_or_pop_has_the_reply_of_a_plain_one_and_repeats_it() {
     }
 }
 
+/// Each row has the log's time, a command, and the expected events, each as a key and an event name (or a
+/// channel and a message).
 #[test]
 fn commands_and_expiry_leave_their_events() {
     let mut store = Store::new(OPTIONS);

@@ -1,4 +1,9 @@
-//! WATCH and EXEC as the log carries them, and what the feature level allows.
+//! Tests `WATCH` and `EXEC` by applying log entries to a store, and the limits on a transaction's memory,
+//! reply and *work* (a deterministic measure of CPU cost). It also tests which commands each feature level
+//! accepts. `FIRST` is level 1, and `CAPACITY` is level 5.
+//!
+//! In the log, a *ticket* ties an `EXEC` to its `WATCH`. It consists of the connection's number and a
+//! *token*, which is 0 without a watch. The reply `nil-array` means that the watch has failed.
 
 use super::support::{OPTIONS, ORIGIN, apply_batch, call, command, entry_after, load, store_at, tick};
 use crate::commands::work::{SLOW_FLOAT_WORK, WORK_MAX};
@@ -22,6 +27,8 @@ pub(crate) fn batch_of(lines: &[&str]) -> Vec<u8> {
     body
 }
 
+/// Encodes a `WATCH` of the space-separated `keys`. `previous` is the token of the connection's earlier
+/// `WATCH` that this one extends, or 0.
 pub(super) fn watch(connection: u32, token: u64, previous: u64, keys: &str) -> Vec<u8> {
     let (mut body, tickets) = (Vec::new(), Ticket { connection, token }.encode_after(previous));
     batch::write(
@@ -33,10 +40,12 @@ pub(super) fn watch(connection: u32, token: u64, previous: u64, keys: &str) -> V
     body
 }
 
+/// Encodes an `EXEC` with the encoded commands `steps`.
 pub(crate) fn exec(connection: u32, token: u64, steps: &[u8]) -> Vec<u8> {
     batch::encode(Op::Exec, &[&Ticket { connection, token }.encode(), steps])
 }
 
+/// Applies the entry, and returns its replies, separated by ` | `.
 pub(super) fn replies_to(store: &mut Store, entry: &Entry) -> String {
     let (mut replies, mut texts, mut start) = (Replies::default(), Vec::new(), 0);
     store.apply(entry, Some(&mut replies));
@@ -53,6 +62,8 @@ pub(crate) fn apply(store: &mut Store, body: Vec<u8>) -> String {
     replies_to(store, &entry_after(store, NOW, body))
 }
 
+/// Applies an empty transaction with this ticket, which ends the watch. Returns whether it ran, that is,
+/// whether the watch was intact.
 pub(super) fn runs(store: &mut Store, connection: u32, token: u64) -> bool {
     match &*apply(store, exec(connection, token, &[])) {
         "[]" => true,
@@ -98,7 +109,9 @@ fn watched() -> Store {
     store
 }
 
-fn decides_as_watched(mut store: Store) {
+/// Asserts that the store has the watches of `watched()`: at 1500 ms, only the transactions of connections 1
+/// and 3 run.
+fn assert_has_the_watches(mut store: Store) {
     tick(&mut store, Stamp(1500));
     apply(&mut store, batch_of(&["SET unrelated 1"]));
     assert_eq!([1, 2, 3, 4].map(|n| runs(&mut store, n, n.into())), [true, false, true, false]);
@@ -111,13 +124,13 @@ fn watches_survive_snapshots_and_state_transfer_and_are_in_the_digest() {
     for bytes in [snapshot(&mut store), transferred(&mut store)] {
         let mut copy = restore(&bytes);
         assert_eq!(copy.digest(), store.digest());
-        decides_as_watched(copy);
+        assert_has_the_watches(copy);
     }
     let mut other = watched();
     apply(&mut store, watch(5, 5, 0, "x"));
     apply(&mut other, watch(5, 5, 0, "y"));
     assert_ne!(store.digest(), other.digest());
-    decides_as_watched(watched());
+    assert_has_the_watches(watched());
 }
 
 /// The fixture is `watched()` as the first build with this format wrote it. Never regenerate it.
@@ -126,7 +139,7 @@ fn a_stored_snapshot_with_watches_opens() {
     let hex: String = include_str!("snapshot_with_watches.hex").split_whitespace().collect();
     let bytes = from_hex(&hex).unwrap();
     assert!(bytes.starts_with(b"QUOSNAP4"));
-    decides_as_watched(restore(&bytes));
+    assert_has_the_watches(restore(&bytes));
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] ^= 0x81;
@@ -251,6 +264,8 @@ fn an_entry_refuses_costly_commands_past_its_work_limit_and_runs_the_others() {
     assert_eq!(apply_on_two(&mut store, batch_of(&["EXISTS n c x", "RENAME a x"])), ":0 | +OK");
 }
 
+/// Each row has a transaction's first commands, the costly commands that follow, and how often those are
+/// repeated.
 #[test]
 fn a_transaction_past_the_work_limit_is_refused_whole_even_if_it_creates_the_large_values() {
     let mut store = Store::new(OPTIONS);
@@ -310,6 +325,7 @@ fn keys_is_charged_for_empty_buckets_and_the_same_after_a_snapshot() {
     assert!(1 << OPTIONS.bucket_bits <= emptied && emptied == restored, "{emptied} {restored}");
 }
 
+/// A batch with a command of this opcode between two `INCR n`.
 fn with_opcode(opcode: u8) -> Vec<u8> {
     let mut body = batch_of(&["INCR n"]);
     batch::write_frame(&mut body, opcode, 0, [&b"n"[..], b"1"].into_iter());

@@ -1,4 +1,6 @@
-//! Tests the version vectors of `VERSION.*` histories against the ancestry that the versions' parents define.
+//! Tests the `VERSION.*` commands. A *history* is a key that holds a graph of versions, each with a writer,
+//! parents and a version vector. Its *heads* are the versions without children. The order of the vectors must
+//! match the ancestry that the parents define.
 
 use super::support::{OPTIONS, call};
 use super::transactions::{restore, snapshot, transferred};
@@ -7,41 +9,43 @@ use quorate_core::base::hex::to_hex;
 use quorate_core::base::{Prng, Stamp};
 use std::collections::BTreeSet;
 
-fn say(store: &mut Store, line: &str) -> String {
+fn ask(store: &mut Store, line: &str) -> String {
     call(store, Stamp(1000), 0, &line.split(' ').map(Vec::from).collect::<Vec<_>>())
 }
 
+/// A store whose history `h` has the version `base` and its two children `left` and `right`.
 fn forked() -> Store {
     let mut store = Store::new(OPTIONS);
-    say(&mut store, "VERSION.PUBLISH h base a");
-    say(&mut store, "VERSION.PUBLISH h left a PARENTS 1 base DATA x");
-    say(&mut store, "VERSION.PUBLISH h right b PARENTS 1 base");
+    ask(&mut store, "VERSION.PUBLISH h base a");
+    ask(&mut store, "VERSION.PUBLISH h left a PARENTS 1 base DATA x");
+    ask(&mut store, "VERSION.PUBLISH h right b PARENTS 1 base");
     store
 }
 
 #[test]
 fn a_merge_joins_the_heads_and_survives_snapshots() {
     let mut store = forked();
-    assert_eq!(say(&mut store, "VERSION.HEADS h"), r#"["left" "right"]"#);
-    assert_eq!(say(&mut store, "VERSION.MERGE h both c DATA y"), r#"["a" :2 "b" :1 "c" :1]"#);
+    assert_eq!(ask(&mut store, "VERSION.HEADS h"), r#"["left" "right"]"#);
+    assert_eq!(ask(&mut store, "VERSION.MERGE h both c DATA y"), r#"["a" :2 "b" :1 "c" :1]"#);
     for bytes in [snapshot(&mut store), transferred(&mut store)] {
         let mut copy = restore(&bytes);
         assert_eq!(copy.digest(), store.digest());
         let both = r#"["writer" "c" "time" :1000 "parents" ["left" "right"] "vector" ["a" :2 "b" :1 "c" :1] "data" "y"]"#;
-        assert_eq!(say(&mut copy, "VERSION.GET h both"), both);
+        assert_eq!(ask(&mut copy, "VERSION.GET h both"), both);
         assert_eq!(
-            say(&mut copy, "VERSION.LIST h AFTER base COUNT 2"),
-            say(&mut forked(), "VERSION.HEADS h")
+            ask(&mut copy, "VERSION.LIST h AFTER base COUNT 2"),
+            ask(&mut forked(), "VERSION.HEADS h")
         );
     }
 }
 
+/// Each row has a command and a part of the expected error.
 #[test]
 fn a_repeat_is_answered_and_a_refusal_changes_nothing() {
     let mut store = forked();
-    say(&mut store, "SET text x");
+    ask(&mut store, "SET text x");
     let (long, before) = ("x".repeat((64 << 10) + 1), store.memory());
-    let repeat = say(&mut store, "VERSION.PUBLISH h left a DATA x PARENTS 2 base base");
+    let repeat = ask(&mut store, "VERSION.PUBLISH h left a DATA x PARENTS 2 base base");
     assert_eq!(repeat, r#"["a" :2]"#);
     for (line, error) in [
         ("VERSION.PUBLISH h next a PARENTS 2 left later", "NOPARENT the parent 'later'"),
@@ -60,7 +64,7 @@ fn a_repeat_is_answered_and_a_refusal_changes_nothing() {
         ("VERSION.PUBLISH text next a", "WRONGTYPE"),
         ("HGETALL h", "WRONGTYPE"),
     ] {
-        let reply = say(&mut store, line);
+        let reply = ask(&mut store, line);
         assert!(reply.contains(error), "{line:.60}: {reply}");
     }
     assert_eq!(store.memory(), before);
@@ -70,11 +74,11 @@ fn a_repeat_is_answered_and_a_refusal_changes_nothing() {
 fn the_writers_of_a_history_are_limited() {
     let mut store = Store::new(OPTIONS);
     for writer in 0..256 {
-        say(&mut store, &format!("VERSION.PUBLISH h v{writer} w{writer}"));
+        ask(&mut store, &format!("VERSION.PUBLISH h v{writer} w{writer}"));
     }
-    assert!(say(&mut store, "VERSION.MERGE h all extra").contains("limit of 256 writers"));
-    assert!(say(&mut store, "VERSION.MERGE h all w7").contains("w255"));
-    assert!(say(&mut store, "VERSION.COMPARE h v255 all").contains("before"));
+    assert!(ask(&mut store, "VERSION.MERGE h all extra").contains("limit of 256 writers"));
+    assert!(ask(&mut store, "VERSION.MERGE h all w7").contains("w255"));
+    assert!(ask(&mut store, "VERSION.COMPARE h v255 all").contains("before"));
 }
 
 #[test]
@@ -89,13 +93,13 @@ fn vectors_order_random_histories_as_their_ancestry_does() {
         let all: BTreeSet<usize> = parents.iter().flat_map(|parent| &ancestors[*parent]).copied().collect();
         let names: String = parents.iter().map(|parent| format!(" v{parent}")).collect();
         let reply =
-            say(&mut store, &format!("VERSION.PUBLISH h v{own} w{writer} PARENTS {}{names}", parents.len()));
+            ask(&mut store, &format!("VERSION.PUBLISH h v{own} w{writer} PARENTS {}{names}", parents.len()));
         let is_fork = newest[writer].is_some_and(|last| !all.contains(&last));
         assert_eq!(reply.contains("FORK"), is_fork, "{reply}");
         if is_fork {
             // Continue the writer's chain, so that the history keeps growing.
             let last = newest[writer].expect("a fork has a predecessor");
-            say(&mut store, &format!("VERSION.PUBLISH h v{own} w{writer} PARENTS 1 v{last}"));
+            ask(&mut store, &format!("VERSION.PUBLISH h v{own} w{writer} PARENTS 1 v{last}"));
             ancestors.push(ancestors[last].clone());
         } else {
             ancestors.push(all);
@@ -103,7 +107,7 @@ fn vectors_order_random_histories_as_their_ancestry_does() {
         ancestors[own].insert(own);
         newest[writer] = Some(own);
     }
-    let heads = say(&mut store, "VERSION.HEADS h");
+    let heads = ask(&mut store, "VERSION.HEADS h");
     for first in 0..ancestors.len() {
         let is_head = ancestors.iter().filter(|all| all.contains(&first)).count() == 1;
         assert_eq!(heads.contains(&format!("\"v{first}\"")), is_head, "v{first} in {heads}");
@@ -114,7 +118,7 @@ fn vectors_order_random_histories_as_their_ancestry_does() {
                 (false, true) => "before",
                 (false, false) => "concurrent",
             };
-            assert!(say(&mut store, &format!("VERSION.COMPARE h v{first} v{second}")).contains(expected));
+            assert!(ask(&mut store, &format!("VERSION.COMPARE h v{first} v{second}")).contains(expected));
         }
     }
 }

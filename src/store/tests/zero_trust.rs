@@ -16,6 +16,7 @@ use quorate_resp::Op;
 use quorate_resp::acl::encode_list;
 use quorate_resp::batch::encode;
 
+/// Applies a batch that `node` has proposed, and returns the replies.
 fn send(store: &mut Store, node: NodeId, body: Vec<u8>) -> String {
     let origin = Origin { node, lane: 0, boot: 1 };
     let entry =
@@ -27,6 +28,7 @@ fn as_client(store: &mut Store, id: u8, line: &str) -> String {
     send(store, client_id(NodeId(id)), batch_of(&[line]))
 }
 
+/// Lets node 1 propose that the group adopt `catalog`, which includes the policy on who may write.
 fn fence(store: &mut Store, catalog: &Catalog) -> String {
     send(store, NodeId(1), batch(FENCE, &[&catalog.encode()]).to_vec())
 }
@@ -35,7 +37,8 @@ fn genesis() -> Catalog {
     catalog("raft", 0, &["a:pbft:a:"])
 }
 
-/// Client 64 may write everything, and client 65 only `a:own*`.
+/// The store of a zero-trust group with the key `a:k`. Client 64 may write everything, and client 65 only
+/// `a:own*`.
 fn guarded() -> Store {
     let (mut store, mut policy) =
         (store_of(&genesis(), 3).closed(), Policy::new(GroupId(3), key(1).public()));

@@ -1,7 +1,10 @@
-//! `quorate import` of an export, onto keys that exist.
+//! Tests `quorate import` of an exported file into a cluster that already has keys with the same names.
 
 use crate::cluster::harness::{Cluster, Reply, Run, quorate_in};
 
+/// The first import exceeds a memory quota. The second lacks the right to `RESTORE` a stream, and meets a
+/// list in an eventual class. In each case the existing key must keep its value. A key that has expired in
+/// the file must not replace one either.
 #[test]
 fn an_import_keeps_each_key_that_it_cannot_replace() {
     let cluster = Cluster::init_flags("import-keeps", 1, &["--group", "e:raft:e:"]).serving();

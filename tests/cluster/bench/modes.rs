@@ -1,4 +1,9 @@
-//! Workloads, ladders, checks, scheduled faults and comparisons of `quorate bench`, in their smallest forms.
+//! Tests the modes of `quorate bench` with very short runs: workloads, checks against a target, scheduled
+//! faults, comparisons, and ladders. A *ladder* offers a series of rates, to find the highest that meets a
+//! latency objective.
+//!
+//! Where the bench starts its own nodes, a test still creates a `Cluster`, named `turn`. It provides a
+//! directory, and makes the test wait for its turn on a busy machine.
 
 use super::bench;
 use crate::cluster::harness::{Cluster, Run, has, quorate_in};
@@ -8,16 +13,18 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 
-/// The exit code and the report of a bench that may miss its target.
+/// Runs a bench that may miss its target, and returns the exit code and the JSON report.
 fn run_bench(turn: &Cluster, args: &str) -> (Option<i32>, Value) {
     let (code, stdout, stderr) = quorate_in(&turn.dir, args).run();
     (code, serde_json::from_str(&stdout).unwrap_or_else(|_| panic!("{stderr}")))
 }
 
+/// Returns the kinds of operation in a report.
 fn kinds(report: &Value) -> Vec<&str> {
     report["operations"].as_object().expect("operations").keys().map(String::as_str).collect()
 }
 
+/// Returns the HTML report of the last run.
 fn page(turn: &Cluster) -> String {
     std::fs::read_to_string(turn.dir.join("bench-results/report.html")).expect("the page")
 }
@@ -70,6 +77,8 @@ fn a_ladder_reports_the_highest_rate_that_met_the_objective() {
     assert!(page(&turn).contains("Latency against throughput"));
 }
 
+/// If the report of a leaderless protocol has latencies by stage, the wait for the quorum must be one of the
+/// stages.
 #[test]
 fn a_protocol_without_a_leader_times_its_quorum() {
     let turn = Cluster::init("bench-leaderless", 1);

@@ -1,4 +1,4 @@
-//! `bench --config`: a cluster that runs already.
+//! Tests `bench --config`, which puts load on a cluster that is already running.
 
 use super::bench;
 use crate::cluster::harness::{Cluster, Reply, Run, quorate_in};
@@ -68,6 +68,7 @@ fn each_kind_of_class_is_loaded_and_cleaned_with_a_node_down() {
     assert_eq!([cluster.served(1, "DBSIZE"), cluster.served(1, "FT._LIST")], [keys, Reply::bulks(&[])]);
 }
 
+/// `bench agent` generates load on behalf of a remote `bench`, and must refuse one that has the wrong token.
 #[test]
 fn an_agent_serves_only_its_token() {
     let cluster = Cluster::start("bench-agent", 1);

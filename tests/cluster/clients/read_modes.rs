@@ -1,4 +1,8 @@
-//! Read modes on real processes: under a network split, a pause, a wrong clock and the loss of the quorum.
+//! Tests the read modes on real processes: under a network split, a pause, a wrong clock and the loss of the
+//! quorum.
+//!
+//! `CLIENT READMODE` selects a connection's mode. `LEASE` relies on the leader's lease, `BOUNDED ms` accepts
+//! data that is at most `ms` old, and `LOCAL` accepts data of any age.
 
 use crate::cluster::harness::{Client, Cluster, Reply, await_some, await_true};
 use crate::cluster::members::change;
@@ -41,7 +45,8 @@ fn the_minority_side_serves_stale_reads_within_their_bound_and_no_lease_read() {
     assert!(lease.call("GET k").is_error("CLUSTERDOWN"));
     assert_eq!(connect(&cluster, alone, "LOCAL").call("GET k"), old);
     assert_eq!(connect(&cluster, alone, "BOUNDED 3600000").call("GET k"), old);
-    // The lease read has waited for longer than this since the write.
+    // // The refused lease read has waited for more than 500 ms since the write, so this node's data exceeds
+    // the bound.
     let mut tight = connect(&cluster, alone, "BOUNDED 500");
     assert!(tight.call("GET k").is_error("STALE"));
     await_reply(&mut connect(&cluster, others[1], "BOUNDED 500"), "GET k", &new);
@@ -104,7 +109,8 @@ fn the_last_node_serves_stale_reads_of_every_group_that_it_is_a_member_of() {
     await_reply(&mut local, "EXISTS k1", &Reply::Integer(1));
     local.ask_until("TTL k1", |reply| matches!(reply, Reply::Integer(3000..=3600)));
 
-    // The commit index is not stored, so the restarted replica must not pass off its empty store as its data.
+    // // The commit index is not stored, so the restarted replica has an empty store. It must answer
+    // `LOADING` rather than read from that store.
     cluster.restart(1);
     let mut local = connect(&cluster, 1, "LOCAL");
     assert!(local.call("GET k1").is_error("LOADING"));

@@ -1,16 +1,20 @@
-//! MULTI, EXEC and WATCH against real nodes: Redis's replies on every path to the store, and atomicity while the leader fails.
+//! Tests MULTI, EXEC and WATCH against real nodes. The replies must equal Redis's through every kind of node
+//! and client, and transactions must stay atomic while the leader fails.
 
 use crate::cluster::harness::{Client, Cluster, Reply, Stop, await_some, await_true};
 use crate::store::{Connection, Redis};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
 
+/// A transcript of commands with their expected replies.
 const CONVERSATION: &str = include_str!("transactions.txt");
 
+/// Sends the commands of `CONVERSATION` to `address`, and checks each reply.
 fn converse(address: &str) {
     Connection::new(TcpStream::connect(address).unwrap()).follow(CONVERSATION);
 }
 
+/// Checks the transcript itself against a real Redis server.
 #[test]
 fn the_conversation_is_what_redis_says() {
     let Some(mut redis) = Redis::start("transactions") else { return };
@@ -66,6 +70,8 @@ fn increment(client: &mut Client) -> Option<Reply> {
     (0..4).map(|_| client.reply().unwrap()).last()
 }
 
+/// Clients increment a counter by check-and-set while the leader is killed and restarted. The final value
+/// must include every acknowledged increment, and at most those with an unknown outcome besides.
 fn no_increment_is_lost_while_the_leader_fails(mut cluster: Cluster) {
     let leader = cluster.await_leader();
     let read =

@@ -1,4 +1,5 @@
-//! Stopping the backup or the nodes leaves no write unshipped.
+//! Tests that the continuous backup has uploaded ("shipped") every write when the backup or the nodes are
+//! stopped. Key counts include `PROBE`, the key that the harness itself writes.
 
 use super::super::harness::{Cluster, Reply};
 use super::{PROBE, await_shipped, json, moment};
@@ -9,7 +10,8 @@ use quorate_runtime::io::scratch::Scratch;
 fn a_stop_of_the_backup_or_of_all_nodes_ships_the_last_writes_of_every_class() {
     let scratch = Scratch::new("continuous-ends");
     let classes = ["--group", "c:raft:c:", "--group", "seen:eventual:seen:"];
-    // Snapshots soon cover the entries that are only in memory.
+    // // With such frequent snapshots, the log soon drops entries that the backup has only buffered in
+    // memory.
     let cluster = Cluster::init_flags("continuous-ends", 3, &classes).with("raft", "snapshot_threshold", 5);
     let (here, mut cluster) = (scratch.path(), cluster.with("raft", "snapshot_keep", 0).serving());
     let write = |cluster: &Cluster, round: usize| {
@@ -54,14 +56,15 @@ fn a_restore_has_the_transactions_that_ran_before_a_switch_to_pbft() {
     cluster.ctl_ok("groups resize --name c --partitions 2");
     cluster.ctl_ok(format!("backup start --to {}", here.join("b").display()));
     await_shipped(&cluster);
-    // The tags a and b belong to different partitions.
+    // // The hash tags `{a}` and `{b}` belong to different partitions.
     assert_eq!(cluster.served(1, "MSETNX c:{a} 1 c:{b} 1"), Reply::Integer(1));
     cluster.ctl_ok("groups set-protocol --name c --to pbft");
     await_shipped(&cluster);
     assert_eq!(json(here, "restore --from b --dir new --segment-bytes 4MiB")["keys"], 2 + PROBE);
 }
 
-/// One key was written before its only checkpoint, one before the switch, and one after.
+/// Restores a backup that is checked into the repository. One of its keys was written before its only
+/// checkpoint, one before the protocol switch, and one after.
 #[test]
 fn the_fixture_is_restored_across_a_switch_of_protocol() {
     let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cli/backup/continuous-2");

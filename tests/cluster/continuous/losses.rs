@@ -1,4 +1,8 @@
-//! A directory that loses objects or its mount. The simulator has the other kinds of loss.
+//! Tests a continuous backup whose directory loses files or is unmounted, and the status of a backup that is
+//! held up. The simulator covers the other kinds of loss.
+//!
+//! `await_shipped` waits until the backup has every acknowledged write. A *gap* is a period to which it
+//! cannot restore. Key counts include `PROBE`, the key that the harness itself writes.
 
 use super::super::harness::{Cluster, Reply, await_true};
 use super::{PROBE, await_shipped, json, moment};

@@ -1,6 +1,12 @@
-//! Tests the continuous backup: *shipping* (uploading the log and checkpoints) under faults, and the three
-//! kinds of restore. `s3` has the tests with a bucket, `ends` those that stop the backup, and `losses` those
-//! with a destination that loses objects.
+//! Tests the continuous backup: *shipping* (uploading the log and checkpoints) under faults, and restores of
+//! a cluster, a node and a class. A *gap* is a period to which the backup cannot restore, because its log is
+//! missing.
+//!
+//! `s3` has the tests with a bucket, `ends` those that stop the backup, `losses` those with a destination
+//! that loses objects, and `reading` those that read an incomplete backup.
+//!
+//! Most tests back up to the directory `b`. Before a restore, `cluster.retire` stops the nodes, moves their
+//! files away, and returns the `restore` options that recreate the cluster in the same place.
 
 mod ends;
 mod losses;
@@ -26,7 +32,8 @@ fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().expect("a clock").as_millis() as u64
 }
 
-/// A time after everything that was acknowledged, and before whatever follows.
+/// Returns a time, in Unix milliseconds, that is after every write acknowledged so far and before any later
+/// one.
 fn moment() -> u64 {
     std::thread::sleep(Duration::from_millis(20));
     let time = now_ms();
@@ -34,18 +41,20 @@ fn moment() -> u64 {
     time
 }
 
+/// Runs `quorate` in `dir`, and returns its JSON output.
 #[track_caller]
 fn json(dir: &Path, args: &str) -> Value {
     quorate_in(dir, format!("{args} -o json")).json()
 }
 
+/// Runs `quorate` in `dir`, and asserts that it ends with the code `exit` and prints `expected`.
 #[track_caller]
 fn refused(dir: &Path, args: &str, exit: i32, expected: &str) {
     let (code, said) = quorate_in(dir, args).printed();
     assert!(code == Some(exit) && said.contains(expected), "{args}: exit code {code:?}: {said}");
 }
 
-/// Returns the status once the backup has all that was acknowledged so far.
+/// Waits until the backup has every write acknowledged so far, and returns the backup's status.
 fn await_shipped(cluster: &Cluster) -> Value {
     let (now, status) = (now_ms(), || cluster.ctl("backup status").1);
     await_some(
@@ -63,7 +72,8 @@ fn number(cluster: &Cluster, key: &str) -> i64 {
     cluster.served(1, ["GET", key]).text().parse().unwrap_or_else(|_| panic!("{key} is lost"))
 }
 
-/// Writes rising numbers to keys of all partitions in one command, and to the class `rules`.
+/// Returns a task that writes increasing numbers until `is_done`: with one `MSET` to keys in all partitions,
+/// and to one key of the class `rules`. `acknowledged` gets the last acknowledged number of each.
 fn write_numbers<'a>(
     cluster: &Cluster,
     acknowledged: &'a [AtomicI64; 2],
@@ -116,7 +126,8 @@ fn a_restore_to_just_before_flushall_has_every_earlier_write_despite_a_failover_
     });
     assert_eq!(await_shipped(&cluster)["gaps"], serde_json::json!([]));
     let flags = cluster.retire(&here.join("old"));
-    // A running node would rename files while they are searched.
+    // // Checks that no plaintext reached the backup. The nodes are stopped first, because they would rename
+    // files during the search.
     assert_eq!(Command::new("grep").args(["-r", "secret-value"]).arg(here.join("b")).run().0, Some(1));
     let inspected = json(here, "inspect backup b --identity backup.key --find flushall");
     assert!(
@@ -189,6 +200,8 @@ fn a_checkpoint_sends_what_has_changed_and_a_restart_needs_none() {
     assert!(!here.join("other").exists());
 }
 
+/// The backup's directory disappears for so long that the 1 MiB buffer overflows, which leaves a gap. Times
+/// before and after the gap must stay restorable, until a short retention deletes the oldest objects.
 #[test]
 fn an_absent_directory_costs_a_gap_and_retention_deletes_only_what_is_old() {
     let (scratch, mut prng) = (Scratch::new("continuous-gap"), Prng::from_seed(2));
@@ -248,6 +261,8 @@ fn an_absent_directory_costs_a_gap_and_retention_deletes_only_what_is_old() {
     refused(here, &restore(early + 1, ""), 7, "or later");
 }
 
+/// `restore-class` restores one class into a running cluster, either under a new prefix or in place of the
+/// class. Other classes must not change.
 #[test]
 fn one_class_returns_to_a_running_cluster_beside_the_old_one_or_in_its_place() {
     let scratch = Scratch::new("continuous-class");
@@ -357,6 +372,7 @@ fn the_manual_leads_from_the_loss_of_every_host_to_a_serving_cluster() {
     cluster.kill_all();
 }
 
+/// Restores a backup that is checked into the repository, so that its format stays readable.
 #[test]
 fn the_fixture_is_restored() {
     let (scratch, fixture) = (

@@ -1,4 +1,6 @@
-//! What `inspect backup` and `restore` say of a continuous backup that is not whole, and what `--find` sees in its log.
+//! Tests what `inspect backup` and `restore` report about an incomplete or damaged continuous backup, and
+//! which commands `--find` finds in its log. `await_shipped` waits until the backup has every acknowledged
+//! write.
 
 use super::super::harness::{Cluster, Reply, Run, copy_directory, quorate_in};
 use super::{PROBE, await_shipped, json, moment, noise, refused, show_time};
@@ -7,7 +9,7 @@ use quorate_runtime::io::scratch::Scratch;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// In the order of their names, which within a group is that of their times.
+/// Returns the files of a folder sorted by name, which within a group is also by time.
 fn files(folder: &Path) -> Vec<PathBuf> {
     BTreeSet::from_iter(std::fs::read_dir(folder).unwrap().map(|it| it.unwrap().path())).into_iter().collect()
 }
@@ -18,6 +20,9 @@ fn flip_last_byte(path: &Path) {
     std::fs::write(path, bytes).unwrap();
 }
 
+/// Breaks copies of a backup with three writes in various ways. The tools must say whether a file is missing,
+/// damaged or unreadable, and must never present a partial restore as complete. `restored` returns the number
+/// of restored keys and the warnings.
 #[test]
 fn missing_damaged_and_unreachable_objects_are_told_apart_and_no_part_passes_for_the_whole() {
     let (scratch, mut prng) = (Scratch::new("continuous-parts"), Prng::from_seed(4));
@@ -43,7 +48,9 @@ fn missing_damaged_and_unreachable_objects_are_told_apart_and_no_part_passes_for
         std::fs::remove_dir_all(here.join("new")).unwrap();
         (report["keys"].as_u64().unwrap() as usize - PROBE, report["warnings"].to_string())
     };
-    // Returns the object with the second write, and the one that completes the last checkpoint.
+    // // Makes a fresh copy of the backup. Returns the log file with the second write, and the file that
+    // completes the last checkpoint. The loop below has, per row: how that log file is broken, the state that
+    // `inspect` reports, and the cause that `restore` names.
     let reset = || {
         copy_directory(&here.join("whole"), &copy);
         let mut large =
@@ -98,6 +105,8 @@ fn missing_damaged_and_unreachable_objects_are_told_apart_and_no_part_passes_for
     }
 }
 
+/// `inspect backup --find DEL` must find a `DEL` however it ran: alone, in a transaction, in a script, inside
+/// another command, or across partitions. Each case deletes a key that is named after it.
 #[test]
 fn a_command_is_found_in_every_form_in_which_it_runs() {
     let scratch = Scratch::new("continuous-find");
@@ -115,7 +124,7 @@ fn a_command_is_found_in_every_form_in_which_it_runs() {
         let reply = client.served(line.replace("LARGE", &large));
         assert!(!reply.is_error(""), "{line}: {reply:?}");
     };
-    // The tags a and b belong to different partitions.
+    // // The hash tags `{a}` and `{b}` belong to different partitions.
     let lines = format!(
         "DEL plain; DEL {{a}}across {{b}}across; MULTI; DEL exec; EXEC; MULTI; DEL {{a}}both; DEL {{b}}both; EXEC; ONCE {id} 1 DEL once; \
          MULTI; SET {{a}}large LARGE; DEL {{a}}staged; EXEC; MULTI; SET {{a}}large LARGE; DEL {{b}}chunked; EXEC; \

@@ -1,4 +1,5 @@
-//! A continuous backup in SeaweedFS, behind a proxy that fails on demand.
+//! Tests a continuous backup to an S3 bucket in SeaweedFS, behind a proxy that fails on demand.
+//! `await_shipped` waits until the backup has every acknowledged write.
 
 use super::super::harness::{Cluster, Reply, Run, Stop, await_true, http_exchange, quorate_in};
 use super::{await_shipped, moment, noise, number, pipeline, show_time};
@@ -11,18 +12,24 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::SeqCst};
 
+/// The proxy's mode in which it forwards requests.
 const WORKS: u8 = 0;
+/// The mode in which it answers 503.
 const REFUSES: u8 = 1;
+/// The mode in which it never answers.
 const HANGS: u8 = 2;
 const USERS: &str = r#"{"identities": [{"name": "q", "credentials": [{"accessKey": "key", "secretKey": "right"}], "actions": ["Admin", "Read", "List", "Write"]}]}"#;
 
+/// Creates a one-byte object through the filer, SeaweedFS's own HTTP interface. Returns whether that
+/// succeeded.
 fn put(filer: &str, path: &str) -> bool {
     let request =
         format!("PUT /buckets/{path} HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nConnection: close\r\n\r\nx");
     http_exchange(filer, request).is_some_and(|response| response.starts_with("HTTP/1.1 201"))
 }
 
-/// Returns the addresses of its S3 gateway and of its filer. It takes ports from `base` on.
+/// Starts SeaweedFS on the ports from `base` on. Returns the process, and the addresses of its S3 gateway and
+/// of its filer.
 fn start_store(program: &Path, dir: &Path, base: u16) -> (Process, [String; 2]) {
     std::fs::write(dir.join("users.json"), USERS).unwrap();
     let mut command = Command::new(program);
@@ -44,6 +51,7 @@ fn start_store(program: &Path, dir: &Path, base: u16) -> (Process, [String; 2]) 
     (store, [gateway, filer])
 }
 
+/// Proxies one connection to `target`, or fails it, as `mode` says.
 fn forward(mut from: TcpStream, target: &str, mode: &AtomicU8) -> std::io::Result<()> {
     let mut to = TcpStream::connect(target)?;
     let (mut answers, mut back, mut bytes) = (to.try_clone()?, from.try_clone()?, vec![0; 64 << 10]);
@@ -98,7 +106,8 @@ fn a_bucket_gets_every_write_despite_errors_timeouts_and_a_replaced_node_and_is_
         let (code, _, said) = cluster.ctl(&start);
         assert!(code == Some(4) && said.contains("SignatureDoesNotMatch"), "{said}");
         std::fs::write(&keys, credentials("right")).unwrap();
-        // A page has 1000 names, and these come first.
+        // // A page of an S3 listing has 1000 names. These unrelated objects sort first, and push the
+        // backup's objects to the second page.
         (0..1050).for_each(|number| assert!(put(&filer, &format!("backups/prod/log/0-foreign-{number}"))));
         pipeline(
             &mut cluster.client(1),

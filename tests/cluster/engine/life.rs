@@ -1,9 +1,11 @@
-//! Settings, keys, start, stop and restart.
+//! Tests the lifecycle of an embedded engine: its settings and keys, and starting, stopping and restarting
+//! it. `fails(result, text)` asserts an error whose message contains `text`.
 
 use super::*;
 use quorate::engine::generate_keys;
 use quorate_runtime::io::scratch::Scratch;
 
+/// Each case has an invalid configuration, and a part of the expected error message.
 #[test]
 fn contradictions_are_errors_that_name_the_setting() {
     let default = ConsensusConfig::default;
@@ -100,7 +102,7 @@ fn a_member_that_lost_its_data_stops_instead_of_voting() {
     block_on(engines[follower].start_node(&ids[follower], &ids)).unwrap();
     eventually(&engines[follower], |follower| follower.get_metrics().failure.is_some());
     fails(block_on(engines[follower].read("x")), "call remove_node");
-    // The cure works.
+    // // The remedy that the error suggests works: remove the node and add it again.
     assert_eq!(block_on(leader.remove_node(&ids[follower])), Ok(true));
     block_on(engines[follower].start_node(&ids[follower], &ids)).unwrap();
     assert_eq!(block_on(leader.add_node(&ids[follower])), Ok(true));

@@ -1,4 +1,5 @@
-//! The default machine, the caller's machines, and what their failures do.
+//! Tests the embedded engine with its default state machine and with custom ones, including machines that
+//! panic or reject a snapshot.
 
 use super::*;
 use quorate::engine::{Context, SimpleMachine, StateMachine};
@@ -31,11 +32,14 @@ impl SimpleMachine for Appender {
 #[derive(Default)]
 struct SlowCounter {
     count: u64,
-    /// The count in the snapshot, the steps that are left, and whether a chunk is ready.
+    /// The snapshot in progress: the count that it saves, the number of steps left, and whether a chunk is
+    /// ready.
     saving: Option<(u64, usize, bool)>,
 }
 
+/// The number of steps, and so of chunks, in a snapshot of `SlowCounter`.
 const STEPS: usize = 40;
+/// How many copies of the count one chunk has.
 const COPIES: usize = 1001;
 
 impl StateMachine for SlowCounter {
@@ -87,6 +91,8 @@ impl StateMachine for SlowCounter {
     }
 }
 
+/// Each case has a command and its expected reply. The cases run in order, and a malformed command returns
+/// `null`.
 #[test]
 fn the_default_machine_is_a_map_and_accepts_any_bytes() {
     let engine = started(ConsensusEngine::new(config(1)), &ids(1)[0], NO_PEERS);

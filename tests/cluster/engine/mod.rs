@@ -1,4 +1,5 @@
-//! The embedded engine, with real nodes in this process.
+//! Tests the embedded engine (`ConsensusEngine`), with real nodes in this process. This file has the helpers
+//! that the submodules share.
 
 #[path = "../../../examples/engine.rs"]
 mod example;
@@ -18,7 +19,7 @@ use serde_json::json;
 
 const NO_PEERS: &[&str] = &[];
 
-/// Timeouts that a busy machine does not reach.
+/// Returns a configuration with timeouts long enough for a busy machine.
 fn config(cluster_size: usize) -> ConsensusConfig {
     let election_timeout_ms = if cluster_size == 1 { (150, 300) } else { (500, 1000) };
     ConsensusConfig { cluster_size, election_timeout_ms, request_timeout_ms: 30_000, ..Default::default() }
@@ -28,7 +29,7 @@ fn pbft() -> ConsensusConfig {
     ConsensusConfig { protocol: ConsensusProtocol::PBFT, byzantine_tolerance: true, ..config(4) }
 }
 
-/// Sorted node ids with free ports.
+/// Returns sorted node ids, which are loopback addresses with free ports.
 fn ids(count: u16) -> Vec<String> {
     let base = free_base(count);
     (1..=count).map(|node| format!("127.0.0.1:{}", base + node)).collect()
@@ -44,7 +45,7 @@ fn cluster(config: &ConsensusConfig, ids: &[String]) -> Vec<ConsensusEngine> {
     ids.iter().map(|id| started(ConsensusEngine::new(config.clone()), id, ids)).collect()
 }
 
-/// Waits for a leader that every running engine knows, and returns its position.
+/// Waits for a leader that every running engine knows, and returns its index in `engines`.
 fn leader(engines: &[ConsensusEngine]) -> usize {
     let agreed = || {
         let leader = engines.iter().position(|engine| engine.state() == NodeState::Leader)?;
@@ -60,6 +61,7 @@ fn eventually(engine: &ConsensusEngine, holds: impl Fn(&ConsensusEngine) -> bool
     await_some(|| holds(engine).then_some(()), || format!("{:#?}", engine.get_metrics()));
 }
 
+/// Returns the default state machine's command that sets `key` to `value`.
 fn set(key: &str, value: impl Into<serde_json::Value>) -> String {
     json!({"op": "set", "key": key, "value": value.into()}).to_string()
 }

@@ -1,4 +1,5 @@
-//! What ML programs use: named nodes, large commands, models and versions.
+//! Tests the engine features that machine-learning programs use: nodes with names instead of addresses, large
+//! commands, replicated models, and version histories.
 
 use super::*;
 use quorate::engine::ModelOptions;
@@ -6,6 +7,9 @@ use std::time::Duration;
 
 const LONG: Duration = Duration::from_secs(120);
 
+/// Trains a model for one round in which only three of four workers push a gradient, one of them an outlier.
+/// The median is 2, so the parameters go from 10 to 8. Then adds a node and stops another, and checks that
+/// the new node has the model.
 fn trains_with_a_node_down_and_then_on_a_new_one(protocol: ConsensusProtocol) {
     let names: Vec<String> = (1..=4).map(|node| format!("{protocol}-{node}")).collect();
     let config = ConsensusConfig { protocol, forward_proposals: true, ..config(4) };
@@ -79,7 +83,8 @@ fn names_take_their_addresses_from_a_map_and_replicas_stay_equal() {
     let engines = cluster(&config, &names);
     let first = &engines[leader(&engines)];
     let large = |key| set(key, "x".repeat(3 << 20));
-    // The proposer runs the last two one by one, for their replies, and the other replica together.
+    // // The proposer applies the last two commands one by one, because it needs their replies. The other
+    // replica applies them together.
     let proposals =
         [large("a"), large("b"), set("a", 1), set("b", 2)].map(|command| first.propose(command, ""));
     assert!(proposals.map(|proposal| block_on(proposal).unwrap().index).is_sorted());

@@ -1,4 +1,5 @@
-//! The engine with Paxos, Multi-Paxos and HoneyBadger.
+//! Tests the embedded engine with Paxos, Multi-Paxos and HoneyBadger: commits, restarts and the replacement
+//! of a node.
 
 use super::*;
 use quorate_runtime::io::scratch::Scratch;

@@ -1,4 +1,4 @@
-//! Commands, reads, failover and compaction.
+//! Tests replication in the embedded engine: commands, reads, failover and log compaction.
 
 use super::*;
 use quorate_runtime::io::scratch::Scratch;
@@ -50,7 +50,7 @@ fn a_follower_forwards_if_asked_and_a_minority_commits_nothing() {
     assert!(matches!(block_on(read), Err(Error::Unavailable(_))));
     assert_eq!(block_on(engines[new].read_local("k")).unwrap(), "2");
     assert_eq!(engines[new].commit_index(), second.index);
-    // No future outlives its node.
+    // // Stopping a node fails its pending proposals.
     let pending = engines[new].propose("x", "c");
     block_on(engines[new].stop()).unwrap();
     assert!(block_on(pending).is_err());
@@ -68,7 +68,7 @@ fn the_threshold_compacts_the_log_and_a_lagging_follower_gets_the_snapshot() {
     let at = leader(&engines);
     let (leader, lagging) = (&engines[at], (at + 1) % 3);
     block_on(engines[lagging].stop()).unwrap();
-    // The state has several chunks.
+    // // Makes the state large enough for a snapshot of several chunks.
     (0..30).for_each(|n| drop(block_on(leader.propose(vec![n; 10_000], "c")).unwrap()));
     let batched: Vec<_> = (0..20).map(|_| leader.propose("x", "c")).collect();
     let last = batched.into_iter().next_back().map(|one| block_on(one).unwrap()).unwrap();
@@ -82,6 +82,8 @@ fn the_threshold_compacts_the_log_and_a_lagging_follower_gets_the_snapshot() {
     assert_eq!(engines[lagging].last_applied(), next.index);
 }
 
+/// The nodes keep the first two addresses as their ids, but listen on the other two and reach each other
+/// there.
 #[test]
 fn peer_addresses_and_listen_move_a_link() {
     let ids = ids(4);
@@ -96,7 +98,8 @@ fn peer_addresses_and_listen_move_a_link() {
     assert_eq!(engines[0].get_metrics().connected_peers, ids[1..2]);
 }
 
-/// A false checkpoint leaves proof in any view. Whether an equivocation does depends on timing, so the core's tests script that.
+/// A false checkpoint leaves proof of the fault in any view. Whether an equivocation leaves proof depends on
+/// timing, so the PBFT core's scripted tests cover that attack.
 #[cfg(feature = "byzantine")]
 #[test]
 fn a_node_that_signs_false_checkpoints_is_proved_faulty() {

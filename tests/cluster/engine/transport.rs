@@ -1,4 +1,6 @@
-//! `request_vote` and `append_entries`: the receiver's rules of figure 2 of the Raft paper, through a trusted transport.
+//! Tests `request_vote` and `append_entries` against the receiver's rules in figure 2 of the Raft paper. With
+//! `trusted_transport`, an engine opens no connections, and the program delivers its peers' messages through
+//! these calls.
 
 use super::*;
 use quorate::engine::LogEntry;
@@ -9,6 +11,9 @@ fn entry(term: u64, index: u64) -> LogEntry {
     LogEntry { term, index, command, timestamp: 1.5, client_id: "c".into() }
 }
 
+/// The test plays the engine's peers. `vote` takes the candidate, its term, and the (index, term) of its last
+/// entry. `append` takes the leader, its term, the (index, term) of the previous entry, the entries, and the
+/// commit index. Both return the engine's term and whether it accepted.
 #[test]
 fn votes_and_entries_follow_the_rules_and_survive_a_restart() {
     let (scratch, ids) = (Scratch::new("engine-transport"), ids(4));
@@ -56,6 +61,8 @@ fn votes_and_entries_follow_the_rules_and_survive_a_restart() {
     assert_eq!((engine.commit_index(), engine.state()), (3, NodeState::Follower));
 }
 
+/// Without `trusted_transport`, an engine rejects both calls and keeps its term. A Byzantine-tolerant engine
+/// returns `Error::Unsupported`.
 #[test]
 fn an_engine_with_its_own_links_refuses_and_a_byzantine_one_fails() {
     let ids = ids(2);
@@ -72,7 +79,7 @@ fn an_engine_with_its_own_links_refuses_and_a_byzantine_one_fails() {
     ));
 }
 
-/// A multi-threaded executor needs this.
+/// The futures must be `Send`, so that a multi-threaded executor can run them.
 #[test]
 fn futures_can_move_between_threads() {
     fn is_send(_: impl Send) {}

@@ -1,4 +1,4 @@
-//! Requests to the admin endpoint: pages, JSON and metrics.
+//! Test helpers that send requests to a node's admin endpoint, and read its pages, JSON and metrics.
 
 use super::{Cluster, TIMEOUT, await_true};
 use quorate_replica::status::Client;
@@ -17,7 +17,7 @@ pub fn http_exchange(address: &str, request: impl AsRef<[u8]>) -> Option<String>
     Some(response)
 }
 
-/// The status code and the body.
+/// Sends a GET, and returns the status code and the body.
 pub fn http_get(address: &str, path: &str) -> Option<(u16, String)> {
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
     let text = http_exchange(address, request)?;
@@ -28,7 +28,7 @@ impl Cluster {
     pub fn http_get(&self, node: usize, path: &str) -> Option<(u16, String)> {
         http_get(&self.admins[node - 1], path)
     }
-    /// The JSON of a node that must answer.
+    /// Fetches `path` from a node and parses it as JSON. Panics if the node does not answer.
     #[track_caller]
     pub fn json(&self, node: usize, path: &str) -> Value {
         serde_json::from_str(&self.http_get(node, path).expect("the node answers").1).expect("JSON")
@@ -47,7 +47,7 @@ impl Cluster {
             );
         }
     }
-    /// The first group of a class as a node lists it, or null.
+    /// Returns the first group of a class from the node's `/groups` page, or null.
     pub fn group(&self, node: usize, class: &str) -> Value {
         self.poll(node, &format!("/groups?group={class}"))["groups"][0].clone()
     }
@@ -55,7 +55,7 @@ impl Cluster {
         let has_it = || self.http_get(node, path).is_some_and(|(found, _)| found == status);
         await_true(has_it, || format!("{path} of node {node} is {status}: {:?}", self.http_get(node, path)));
     }
-    /// The product's client, with the admin token.
+    /// Returns Quorate's own client for the node's admin endpoint, with the admin token.
     pub fn operator(&self, node: usize, timeout: Duration) -> Client {
         let token = Token::read(&self.dir.join("admin.token")).expect("init wrote it");
         Client::new(&self.admins[node - 1], timeout, Some(token))
@@ -67,18 +67,18 @@ impl Cluster {
         let lines = page.lines().filter(|line| line.starts_with(&start) && line.contains(label));
         lines.map(|line| line.rsplit(' ').next()?.parse().ok()).collect()
     }
-    /// The sum of those series, or 0 if the node does not answer.
+    /// Returns the sum of the values from `series`, or 0 if the node does not answer.
     pub fn metric_with(&self, node: usize, name: &str, label: &str) -> f64 {
         self.series(node, name, label).unwrap_or_default().iter().sum()
     }
     pub fn metric(&self, node: usize, name: &str) -> f64 {
         self.metric_with(node, name, "")
     }
-    /// The sum at a node that must answer.
+    /// Returns the sum of a metric's series as an integer. Panics if the node does not answer.
     pub fn count(&self, node: usize, name: &str) -> u64 {
         self.series(node, name, "").expect("the node answers").iter().sum::<f64>() as u64
     }
-    /// Waits until the sum is at least `least`.
+    /// Waits until the sum of a metric's series is at least `least`.
     pub fn await_metric(&self, node: usize, name: &str, least: f64) {
         let what = || format!("{name} of node {node} reaches {least}: {}", self.stderr(node));
         await_true(|| least <= self.metric(node, name), what);

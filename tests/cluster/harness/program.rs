@@ -1,4 +1,4 @@
-//! Runs `quorate` and other programs to their end.
+//! Test helpers that run `quorate` and other programs to completion, and return their output.
 
 use super::{Cluster, await_some};
 use serde_json::Value;
@@ -91,7 +91,7 @@ pub fn copy_directory(from: &Path, to: &Path) {
 }
 
 impl Cluster {
-    /// A subcommand with a node's configuration.
+    /// Returns a `quorate` command with the arguments `argv` and the node's `--config`.
     pub fn configured(&self, node: usize, argv: impl Argv) -> Command {
         let mut command = quorate();
         command.args(argv.argv()).arg("--config").arg(self.config_path(node));

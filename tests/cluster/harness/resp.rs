@@ -1,4 +1,5 @@
-//! A RESP2 client that shares no code with the product, and the ways in which tests repeat a command.
+//! A RESP2 client for tests, which shares no code with the product. `call` sends a command once. `ask`,
+//! `served` and `ask_until` retry it until they get an acceptable reply.
 
 use super::{Argv, Cluster, TIMEOUT, await_some};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -29,7 +30,7 @@ impl Reply {
         let Reply::Bulk(Some(bytes)) = self else { panic!("not a string: {self:?}") };
         String::from_utf8(bytes.clone()).expect("text")
     }
-    /// The leaves of a nested reply.
+    /// Flattens a nested reply into strings. Values other than bulk strings appear in their `Debug` form.
     pub fn texts(&self) -> Vec<String> {
         match self {
             Reply::Array(items) => items.iter().flat_map(Reply::texts).collect(),
@@ -50,6 +51,8 @@ impl Reply {
     pub fn is_temporary_error(&self) -> bool {
         ["INDETERMINATE", "CLUSTERDOWN", "TRYAGAIN"].iter().any(|prefix| self.is_error(prefix))
     }
+    /// Whether this reply is final, that is neither a temporary error nor `LOADING`. Other errors count as
+    /// served.
     pub fn is_served(&self) -> bool {
         !self.is_temporary_error() && !self.is_error("LOADING")
     }
@@ -82,7 +85,7 @@ impl Client {
     pub fn call(&mut self, command: impl Argv) -> Reply {
         self.command(&command.argv()).expect("the node answers")
     }
-    /// Repeats a command, which must be safe to repeat, until its reply is final.
+    /// Repeats a command, which must be safe to repeat, until `is_final` accepts its reply.
     pub fn ask_until(&mut self, command: impl Argv, is_final: impl Fn(&Reply) -> bool) -> Reply {
         let argv = command.argv();
         let what = || format!("the expected reply to {:.200}", argv.join(" "));

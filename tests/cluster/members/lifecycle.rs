@@ -1,4 +1,5 @@
-//! A node that joins with a high id, moves, is asked to leave, or is removed while it is down.
+//! Tests a node that joins with a high id, changes its addresses, is asked to leave, or is removed while it
+//! is down.
 
 use crate::cluster::harness::{Cluster, Reply, Run, await_true};
 use std::time::Duration;
@@ -6,7 +7,7 @@ use std::time::Duration;
 #[test]
 fn a_node_says_when_it_is_leaving_and_finds_out_that_it_was_removed() {
     let mut cluster = Cluster::start("lifecycle", 3);
-    // It has position 4.
+    // // The id 67 has position 4, since positions wrap around after 63.
     let file = cluster.start_new(67);
     cluster.ctl_ok(["members", "add", "--role", "learner", "--member", &file]);
     assert_eq!(cluster.served(67, ["SET", "k", "v"]), Reply::ok());
@@ -14,7 +15,7 @@ fn a_node_says_when_it_is_leaving_and_finds_out_that_it_was_removed() {
     cluster.operator(67, Duration::from_secs(20)).post("/members/leave?id=67").expect("it is a learner");
     cluster.await_status(67, "/readyz", 503);
 
-    // Node 1 dials nobody, so no refused handshake could tell it.
+    // // Node 1 opens no connections itself, so it cannot learn of its removal from a refused handshake.
     cluster.kill(1);
     assert_eq!(cluster.served(2, ["GET", "k"]), Reply::bulk("v"));
     cluster.ctl_ok("members remove --id 1");
@@ -23,7 +24,7 @@ fn a_node_says_when_it_is_leaving_and_finds_out_that_it_was_removed() {
     assert_eq!(cluster.spawn_node(1).wait().expect("it ends").code(), Some(6));
 }
 
-/// Gives a node other ports, in its own configuration only. Returns the path of that.
+/// Gives a node other ports, in its own configuration file only. Returns the path of that file.
 pub fn move_ports(cluster: &mut Cluster, node: usize) -> String {
     let path = cluster.config_path(node);
     let mut text = std::fs::read_to_string(&path).expect("init wrote it");

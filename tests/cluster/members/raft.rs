@@ -1,10 +1,14 @@
-//! A Raft cluster whose nodes an operator adds, promotes, removes, replaces and drains while clients write.
+//! Tests membership changes of Raft clusters: an operator adds, promotes, removes, replaces and drains nodes
+//! while clients write.
+//!
+//! `cluster.join(n)` only writes the configuration of a new node, and `cluster.start_new(n)` also starts it.
+//! In `ctl` lines, `@n` stands for that file.
 
 use crate::cluster::harness::{Cluster, Reply, Run, await_true};
 use crate::cluster::load::Load;
 use serde_json::{Value, json};
 
-/// Writes after a change that show that the cluster goes on.
+/// The number of writes after a change that shows that the cluster still works.
 const ENOUGH: usize = 50;
 
 /// Runs `ctl` with these words, which may name the file `node-N.toml` as `@N`.
@@ -15,6 +19,7 @@ fn run(cluster: &Cluster, line: &str) -> (Option<i32>, Value, String) {
     cluster.ctl(args.iter().map(String::as_str).collect::<Vec<_>>().as_slice())
 }
 
+/// Like `run`, but asserts success and returns the JSON output.
 #[track_caller]
 fn done(cluster: &Cluster, line: &str) -> Value {
     let (code, answer, why) = run(cluster, line);
@@ -51,7 +56,7 @@ fn await_removed(cluster: &mut Cluster, node: usize) {
     assert!(code == Some(0) && log.contains("this node was removed from the cluster"), "{code:?}: {log}");
 }
 
-/// The load of the nodes 1 to `count`, also of those that do not exist yet.
+/// Starts a client load on the nodes 1 to `count`, including those that do not exist yet.
 fn load_of(cluster: &Cluster, count: usize) -> Load {
     let base = usize::from(cluster.base_port());
     Load::at((1..=count).map(|node| (node, format!("127.0.0.1:{}", base + node))).collect())
@@ -68,7 +73,7 @@ fn full_tier_all_five_nodes_are_replaced_one_after_another_under_load() {
     for new in 6..=10 {
         let leader = cluster.await_leader();
         let oldest = cluster.running()[0];
-        // The first to go is the leader, and the second has lost its disk.
+        // // The first node to be replaced is the leader, and the second has lost its disk.
         let old = if new == 6 { leader } else { oldest };
         if new == 7 {
             cluster.kill(old);
@@ -124,7 +129,8 @@ fn two_data_nodes_and_a_witness_lose_no_acknowledged_write() {
         let key = format!("without-{first}");
         assert_eq!(cluster.served(second, ["SET", &key, "v"]), Reply::ok());
         load.await_more(ENOUGH);
-        // Only the witness has these writes now, and only on its disk.
+        // // After these kills, the witness is the only running node with the latest writes, and it must read
+        // them from its disk.
         [second, 3].iter().for_each(|node| cluster.kill(*node));
         [3, first].iter().for_each(|node| cluster.start_node(*node));
         assert_eq!(cluster.served(first, ["GET", &key]), Reply::bulk("v"));
@@ -148,7 +154,8 @@ fn a_node_that_missed_the_changes_catches_up_and_unsafe_changes_are_refused() {
     refused(&cluster, "members remove --id 2 --force", "leave out --force");
     refused(&cluster, "members promote --id 9", "node 9 is not a member");
 
-    // Added before it runs: the leader promotes it by itself.
+    // // Node 4 is added before it runs, so it begins as a learner. The leader promotes it once it has caught
+    // up.
     cluster.join(4);
     assert_eq!(done(&cluster, "members add --member @4")["learners"], json!([4]));
     cluster.start_node(4);
@@ -159,7 +166,7 @@ fn a_node_that_missed_the_changes_catches_up_and_unsafe_changes_are_refused() {
     await_roles(&cluster, "1 voter, 2 voter, 3 voter, 4 voter, 5 learner");
     assert_eq!(done(&cluster, "members promote --id 5")["learners"], json!([]));
 
-    // Node 3 has never heard of this leader.
+    // // Makes node 5 the leader. Node 3 has been down since before node 5 joined, and so does not know it.
     let leads = || run(&cluster, "leader transfer --to 5").2.contains("409: node 5 leads already");
     await_true(leads, || "node 5 leads".into());
     cluster.start_node(3);
@@ -189,7 +196,8 @@ fn interrupted_replacements_are_cancelled_or_resumed(cluster: &mut Cluster) {
     await_removed(cluster, 4);
 }
 
-/// As release 0.1.0 configured it: at level 1, without an operator key and without signing keys.
+/// The cluster is configured as by release 0.1.0: at feature level 1, without an operator key and without
+/// signing keys.
 #[test]
 fn a_cluster_without_an_operator_key_changes_its_members_once_its_level_has_risen() {
     let mut cluster = Cluster::init("members-level", 3);
@@ -234,7 +242,8 @@ fn beside_a_pbft_group_the_members_change_only_with_the_operators_signature() {
     assert_eq!(cluster.served(5, ["GET", "rules:k"]), Reply::bulk("v"));
 }
 
-/// The admin token alone does not suffice at the nodes either.
+/// Checks that the leader itself, and not only `ctl`, refuses a change that has the admin token but no
+/// operator signature.
 fn refuses_an_unsigned_request(cluster: &Cluster) {
     use quorate_core::wire::members::{ReconfigRequest, Signed};
     let leader = cluster.await_leader();
@@ -258,6 +267,8 @@ fn a_drain_leaves_only_the_groups_without_another_voter() {
     assert!(said.contains("leads only the 2 groups"), "{said}");
 }
 
+/// A drained node declines leadership. With nodes 1 and 2 drained, node 3 has nobody to hand over to. Once
+/// node 1 is no longer drained, a second attempt must ask it again.
 #[test]
 fn a_repeated_drain_asks_the_members_that_declined_before() {
     let cluster = Cluster::init_flags("drain-again", 3, &["--group", "notes:multi-paxos:notes:"]).serving();

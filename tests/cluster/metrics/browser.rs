@@ -30,7 +30,7 @@ impl Drop for Pipe {
 }
 
 impl Browser {
-    /// `None`, and the test counts as skipped, where Chromium is missing.
+    /// Starts Chromium. If it is not installed, marks the test as skipped and returns `None`.
     pub fn start() -> Option<Browser> {
         if !has("chromium") {
             crate::skip("chromium is not installed");
@@ -85,7 +85,7 @@ impl Browser {
         self.navigate(&format!("http://{}{path}", cluster.admins[node - 1]));
     }
 
-    /// Returns when the page's scripts have run.
+    /// Loads `url`, and waits until the page's scripts have run.
     pub fn navigate(&self, url: &str) {
         for url in ["about:blank", url] {
             self.call("Page.navigate", json!({"url": url}));
@@ -96,7 +96,8 @@ impl Browser {
         }
     }
 
-    /// The text of all elements that match, with a `|` after each cell or other innermost part.
+    /// Returns the text of all elements that match `selector`, with a `|` after each text node, such as a
+    /// table cell.
     pub fn text(&self, selector: &str) -> String {
         let script = format!(
             "(function text(nodes) {{
@@ -106,7 +107,7 @@ impl Browser {
         self.evaluate(&script).as_str().unwrap_or_default().into()
     }
 
-    /// Waits until that text has all these parts, and returns it.
+    /// Waits until the text of `selector` contains every part of `wanted`, and returns the text.
     #[track_caller]
     pub fn await_text(&self, selector: &str, wanted: &[&str]) -> String {
         let mut text = String::new();

@@ -1,4 +1,6 @@
-//! The console in headless Chromium, and the commands that show the same in a terminal.
+//! Tests the web console in headless Chromium, and the `ctl` commands that show the same data in a terminal.
+//! In expected page text, `|` ends a table cell or other text node. Names with `<img/src=x>` check that the
+//! page escapes HTML.
 
 use super::browser::Browser;
 use crate::cluster::harness::{Cluster, await_some, await_true, http_exchange};
@@ -89,6 +91,7 @@ fn top_shows_the_load_and_latency_names_a_slow_disk() {
     load.finish(&cluster);
 }
 
+/// Commands that create the keys, indexes and user for the tests of the data page.
 const DATA: [&str; 7] = [
     "HSET chat:1:<img/src=x> text hello",
     "SETRANGE chat:2:large 50000 secret-value",
@@ -126,6 +129,7 @@ fn the_data_page_shows_prefixes_keys_indexes_slow_commands_and_errors() {
     assert_eq!(browser.evaluate("document.images.length"), 1, "only the icon");
 }
 
+/// Posts a query to `/data` at node 1, and returns the status code and the body.
 fn post_data(cluster: &Cluster, query: &Value) -> (u16, String) {
     let ca_file = Some(cluster.dir.join("ca.crt")).filter(|path| path.exists());
     let tls = ca_file.map(|path| Connector::new(&Trust { ca_file: Some(path), ..Trust::default() }).unwrap());
@@ -160,7 +164,8 @@ fn the_data_route_keeps_to_the_access_rules_with_tls_and_a_node_down() {
     assert!(["chat:2:large", "words", "may not run SLOWLOG"].iter().all(|it| seen.contains(it)), "{seen}");
     assert!(!seen.contains("hidden:") && !seen.contains("ch*t"), "{seen}");
 
-    // This is the loopback address in a form that the node does not take for one.
+    // // `127.1` is the loopback address, but the node does not recognise this spelling, and so treats it as
+    // a public address.
     let open = Cluster::init("console-open", 1);
     let listen = open.admins[0].replace("127.0.0.1", "127.1");
     let open = open.with("admin", "listen", listen).with("admin", "open_reads", true).serving();

@@ -1,4 +1,6 @@
-//! The console's data page in a browser, and both pages on a phone and with a keyboard.
+//! Tests the console's data page (`/ui/data`) in a browser, including its use with a keyboard, and the layout
+//! of the console and the bench report on a phone. In expected page text, `|` ends a table cell or other text
+//! node.
 
 use super::browser::Browser;
 use crate::cluster::harness::{Cluster, Reply, await_true};
@@ -9,6 +11,7 @@ fn store(cluster: &Cluster, commands: &[&str]) {
     commands.iter().for_each(|command| assert!(!cluster.served(1, command).is_error(""), "{command}"));
 }
 
+/// Fills in the page's form and submits it.
 fn submit(browser: &Browser, [user, password, prefix]: [&str; 3]) {
     let values = json!({"user": user, "password": password, "prefix": prefix});
     browser.evaluate(&format!(
@@ -99,7 +102,8 @@ fn many_keys_come_in_pages_and_an_incomplete_scan_says_so_and_hides_no_key_from_
     browser.open(&cluster, 1, "/ui/data#user%3A109999");
     browser.await_text("#exact", &["user:109999|string|", r#"|none|"109999"|"#]);
     submit(&browser, ["", "", "user:*"]);
-    // The page scans about 100,000 keys at a time, and this wait is for each part of them.
+    // // The page scans about 100,000 keys at a time. Waiting for each 10,000 separately keeps a slow machine
+    // within the timeout.
     for part in 1..=10 {
         let found = "Number(document.getElementById('range').textContent.match(/of ([\\d,]+)/)?.[1].replace(',', ''))";
         await_true(|| Some(10_000 * part) <= browser.evaluate(found).as_u64(), || browser.text("body"));

@@ -1,4 +1,5 @@
-//! The verdict on health under each kind of failure, in `ctl status`, `ctl top`, the metrics and the console.
+//! Tests the *verdict*, the one-line summary of a cluster's health, under each kind of failure. `ctl status`,
+//! `ctl top`, the metrics and the web console must all show the failure.
 
 use super::browser::Browser;
 use crate::cluster::full_disk::{fill, on_a_small_disk};
@@ -8,7 +9,8 @@ use std::time::Duration;
 
 const HEALTHY: &str = "All nodes are healthy";
 
-/// Waits until the first line of both commands and of the console has all these parts.
+/// Waits until the first line of `ctl status`, of `ctl top` and of the console contains every part of
+/// `wanted`.
 #[track_caller]
 fn await_verdict(cluster: &Cluster, browser: Option<&Browser>, wanted: &[&str]) {
     for command in ["status", "top --once"] {
@@ -21,6 +23,7 @@ fn await_verdict(cluster: &Cluster, browser: Option<&Browser>, wanted: &[&str]) 
     }
 }
 
+/// Opens node 1's console in a browser. Returns `None` if Chromium is not installed.
 fn console(cluster: &Cluster) -> Option<Browser> {
     Browser::start().inspect(|browser| browser.open(cluster, 1, "/ui"))
 }
@@ -53,7 +56,8 @@ fn a_class_that_refuses_writes_for_its_quota_is_named_with_the_cure() {
         [("big", 1 << 20, "is full, and"), ("cache", 20_000, "that its policy may evict")]
     {
         let value = "v".repeat(bytes);
-        // The console is that of another node, and the client gives up.
+        // // Writes at node 2 until one is refused, and then stops. The console of node 1 must still show the
+        // failure.
         assert!((0..100).any(|n| cluster.ask(2, format!("SET {class}:{n} {value}")).is_error("OOM")));
         let cure = format!("set-quota --name {class}");
         await_verdict(&cluster, browser.as_ref(), &["Writes fail", cause, &cure]);
@@ -69,7 +73,8 @@ fn a_class_that_refuses_writes_for_its_quota_is_named_with_the_cure() {
 fn the_refusals_of_a_native_client_are_in_the_verdict() {
     let cluster = Cluster::init_pbft("health-native", 4, 1).serving();
     let (native, value) = (cluster.start_client(64), "v".repeat(600_000));
-    // A Raft leader refuses before its log, and PBFT's replicas when they apply the write.
+    // // A Raft leader refuses the write before appending it to its log, and PBFT's replicas refuse it when
+    // they apply it.
     for protocol in ["raft", "pbft"] {
         let name = format!("--name {protocol}");
         cluster.ctl_ok(format!(
@@ -101,6 +106,8 @@ fn a_users_quota_counts_as_refusals_and_names_the_user() {
     });
 }
 
+/// A class without a quorum must head the verdict. When all client writes fail, availability must be 0 %: the
+/// commands that a node sends to itself do not count as served.
 #[test]
 fn a_class_without_a_quorum_comes_first_and_the_nodes_own_commands_are_not_availability() {
     let mut cluster = Cluster::init("health-quorum", 3)

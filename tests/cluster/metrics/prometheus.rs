@@ -1,4 +1,5 @@
-//! The alert rules and the dashboard under `tuning/`, against `promtool` and against a Prometheus that scrapes a live cluster.
+//! Tests the alert rules and the Grafana dashboard under `tuning/`, with `promtool` and with a Prometheus
+//! that scrapes a live cluster.
 
 use crate::cluster::harness::{Cluster, Run, await_some, free_base, has, http_exchange};
 use crate::cluster::load::Load;
@@ -66,7 +67,7 @@ impl Prometheus {
         Prometheus { _process: Process::spawn(command).unwrap(), address }
     }
 
-    /// HTTP/1.0, so that the reply is not chunked.
+    /// Evaluates a PromQL expression. Uses HTTP/1.0, so that the reply is not chunked.
     fn query(&self, expression: &str) -> Option<Value> {
         let encoded: String = expression.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let reply =
@@ -89,6 +90,7 @@ impl Prometheus {
     }
 }
 
+/// Posts `body` to `/model-quality`, with or without the admin token, and returns the status code.
 fn report_quality(cluster: &Cluster, has_token: bool, body: &str) -> u16 {
     let token = has_token.then(|| Token::read(&cluster.dir.join("admin.token")).unwrap());
     match Client::new(&cluster.admins[0], 6 * HTTP_TIMEOUT, token)

@@ -1,5 +1,6 @@
-//! Tests the safety verifier in running nodes: it is silent while they are correct, and each of its checks
-//! fires on the matching canary (a deliberate bug).
+//! Tests the safety verifier, which checks replication invariants in running nodes. It must stay silent while
+//! the nodes are correct, and each of its checks must fire on the matching canary (a deliberate bug). A
+//! replica that fails a check is *fenced*: it refuses reads.
 
 use crate::cluster::harness::{Cluster, Reply, await_true};
 use crate::cluster::load::Load;
@@ -16,7 +17,7 @@ fn no_protocol_violates_a_check_through_crashes_and_elections() {
         comparing_often(Cluster::init_flags("safety-sound", 4, &flags)).with_long_timeouts().serving();
     let load = Load::with_prefixes(&cluster, &["", "b:", "m:", "p:", "h:"]);
     load.await_each(2);
-    // Groups 2 and 3 prefer these leaders.
+    // // Nodes 2 and 3 are the preferred leaders of groups 2 and 3, so killing them causes elections.
     for node in [2, 3] {
         cluster.kill(node);
         load.await_each(2);
@@ -47,7 +48,8 @@ mod canaries {
     use super::*;
     use std::time::Duration;
 
-    /// Node 3 has the bug. Its election timeout is so long that it never leads.
+    /// Starts three nodes, of which node 3 has the bug `canary`. Its election timeout is so long that it is
+    /// never elected.
     fn cluster_with(canary: &str) -> Cluster {
         let mut cluster = comparing_often(Cluster::init(&format!("safety-{canary}"), 3));
         cluster.flags[2] = vec!["--canary".into(), canary.into()];

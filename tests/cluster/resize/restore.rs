@@ -1,11 +1,13 @@
-//! `restore-class --replace` on running clusters. The simulator kills the command and the nodes in each phase.
+//! Tests `restore-class --replace`, which replaces a class's data in a running cluster with that of a backup.
+//! Crashes of the command and of the nodes in each phase are tested in the simulator.
 
 use crate::cluster::harness::{Cluster, Reply, Run, await_true, quorate_in};
 use quorate_control::backup::show_time;
 use serde_json::Value;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Without `--yes`. It runs in the cluster's directory.
+/// The command's arguments up to the class name, without `--yes`. The paths are relative to the cluster's
+/// directory.
 const RESTORE: &str = "restore-class --from backup --config node-1.toml --replace --class";
 
 fn now_ms() -> u128 {
@@ -101,7 +103,8 @@ fn a_resized_class_gets_back_its_keys_indexes_and_models_while_a_node_is_down() 
     assert_eq!(client.served("FT.SEARCH docs @user:{u1} LIMIT 0 0"), Reply::Array(vec![Reply::Integer(2)]));
     assert_eq!(client.served("XACK jobs workers 1-1"), Reply::Integer(1));
     assert_eq!(client.served("MODEL.AGGREGATE net 0"), model);
-    // A retry runs again exactly if the restore has undone its effect.
+    // // Retries both `ONCE` commands. `early` is in the backup, and so returns its recorded reply. The
+    // restore has undone `late`, which therefore runs again.
     assert_eq!([early, late].map(|retry| client.served(retry)), [1, 2].map(Reply::Integer));
     assert_eq!(client.served("GET count"), Reply::bulk("2"));
 
@@ -182,6 +185,9 @@ fn classes_of_every_kind_are_replaced_under_zero_trust() {
     assert_eq!(client.served("INCR eventual:a"), Reply::Integer(2));
 }
 
+/// Restores two classes while a continuous backup runs. That backup must then be able to restore the moments
+/// both before and after the classes switched to the restored data. The rows at the end have the class, the
+/// time, the restore options, a key and its expected value.
 #[test]
 fn a_continuous_backup_has_the_moments_before_and_after_a_switch() {
     let cluster = Cluster::init_flags("restore-continuous", 3, &["--group", "e:eventual:e:"]).serving();
@@ -189,7 +195,7 @@ fn a_continuous_backup_has_the_moments_before_and_after_a_switch() {
     back_up(&cluster);
     cluster.ctl_ok(format!("backup start --to {}", cluster.dir.join("continuous").display()));
     let status = || cluster.ctl("backup status").1;
-    // The backup begins with its first checkpoints.
+    // // Waits for the backup's first checkpoints, before which it can restore nothing.
     await_true(|| status()["restorable_ms"].is_u64(), || status().to_string());
     run(&cluster, &["SET k second", "SET e:k second"]);
     let moment = || {

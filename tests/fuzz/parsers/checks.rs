@@ -1,7 +1,9 @@
-//! What must hold for any input to each parser. The fuzz targets and the seeded tests both call these functions.
+//! The properties that must hold for any input to each parser. The fuzz targets and the seeded tests both
+//! call these functions.
 //!
-//! Each panics if its property is violated, and returns whether the parser accepted the input. Checksums and MACs are repaired first,
-//! as an attacker with the key or the file would do, because random changes would otherwise never get past them.
+//! Each panics if its property is violated, and returns whether the parser accepted the input. Checksums and
+//! MACs are repaired first, as an attacker with the key or the file would do, because random changes would
+//! otherwise never get past them.
 
 use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, NodeId};
@@ -24,7 +26,8 @@ fn step(data: &[u8]) -> usize {
     1 + data.len() % 13
 }
 
-/// Commands do not depend on how the bytes arrive, and keep to the limits.
+/// Checks the RESP parser. The parsed commands must not depend on how the bytes are split, and must keep to
+/// the limits.
 pub fn resp(data: &[u8]) -> bool {
     const LIMITS: Limits = Limits { args_max: 16, bulk_bytes_max: 256, command_bytes_max: 1 << 16 };
     let commands = |step: usize| {
@@ -53,7 +56,8 @@ pub fn resp(data: &[u8]) -> bool {
     whole.1
 }
 
-/// A request lies within its bytes and its limits, and no shorter input is another request.
+/// Checks the HTTP parser. A request must lie within the input and the limits, and must be incomplete without
+/// its last byte.
 pub fn http(data: &[u8]) -> bool {
     let Ok(Some((request, used))) = message::parse(data) else { return false };
     assert!(used <= data.len().min(message::HEAD_BYTES_MAX) && request.path.starts_with('/'));
@@ -67,7 +71,8 @@ pub fn link_keys() -> DirectionKeys {
     DirectionKeys::derive(&[1; 32], false)
 }
 
-/// A member with the link's key can send any bytes. A frame yields all its messages or none, and never opens with a wrong MAC.
+/// Checks the parser of peer frames, to which a member with the link's key can send any bytes. A frame must
+/// yield all its messages or none, and must be refused if its MAC is wrong.
 pub fn frames(data: &[u8]) -> bool {
     let split = |step: usize| {
         let (mut assembler, mut frames) = (Assembler::new(NodeId(2)), Vec::new());
@@ -90,7 +95,7 @@ pub fn frames(data: &[u8]) -> bool {
     frames.iter().all(open) && is_whole && !frames.is_empty()
 }
 
-/// Writes the digests of a frame's bodies, and its MAC.
+/// Repairs a frame by recomputing the digests of its bodies, and its MAC.
 fn authenticated(mut frame: Vec<u8>) -> Vec<u8> {
     const TABLE_LINE: usize = 48;
     let header = Header::parse(frame.first_chunk().unwrap()).expect("the assembler has checked it");
@@ -110,7 +115,8 @@ fn authenticated(mut frame: Vec<u8>) -> Vec<u8> {
     frame
 }
 
-/// One side of a handshake between nodes 1 and 2, and what it sends first. Bit 0 of `mode` makes it the dialer, and bit 1 post-quantum.
+/// Creates one side of a handshake between nodes 1 and 2, and returns it with its identity and the first
+/// bytes that it sends. Bit 0 of `mode` makes it the dialer, and bit 1 selects post-quantum keys.
 pub fn side(mode: u8) -> (Handshake, &'static Identity, Vec<u8>) {
     static IDENTITIES: LazyLock<[Identity; 4]> = LazyLock::new(|| {
         [0, 1, 2, 3].map(|mode: u8| {
@@ -137,7 +143,9 @@ pub fn side(mode: u8) -> (Handshake, &'static Identity, Vec<u8>) {
     (handshake, identity, first)
 }
 
-/// The first byte chooses the side. A handshake ends only with the listed peer, however the bytes arrive.
+/// Checks the peer handshake. The input's first byte is the `mode` of `side`, and the rest is what that side
+/// receives. A handshake may succeed only with the listed peer, and its outcome must not depend on how the
+/// bytes are split.
 pub fn handshake(data: &[u8]) -> bool {
     let Some((&mode, data)) = data.split_first() else { return false };
     let peer = |step: usize| {
@@ -156,8 +164,8 @@ pub fn store() -> Store {
     Store::new(Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits: 8 })
 }
 
-/// A snapshot of the store, without its checksum. The verdict does not depend on the chunk size, and a store
-/// that loads it can hash it.
+/// Checks the parser of store snapshots. The input is a snapshot without its checksum. The result must not
+/// depend on the chunk size, and a store that loads the snapshot must be able to compute its digest.
 pub fn snapshot(data: &[u8]) -> bool {
     let bytes = [data, blake3::hash(data).as_bytes()].concat();
     let inspect = |step: usize| {
@@ -179,7 +187,8 @@ pub fn snapshot(data: &[u8]) -> bool {
     true
 }
 
-/// A snapshot file, compressed or not. It never yields more bytes than it announces.
+/// Checks the reader of snapshot files, compressed or not. It must never yield more bytes than the file
+/// announces.
 pub fn snapshot_file(data: &[u8]) -> bool {
     const HEADER: usize = 36;
     const FOOTER: usize = 72;
@@ -199,7 +208,8 @@ pub fn snapshot_file(data: &[u8]) -> bool {
     })
 }
 
-/// A backup file, which is refused with a cause if at all. The same bytes also go to the parser of the stream that a node sends.
+/// Checks the verifier of backup files, which must accept a file or fail with `Exit::CheckFailed`. The same
+/// bytes also go to the parser of the backup stream that a node sends.
 pub fn backup(data: &[u8]) -> bool {
     let mut stream = data;
     while quorate_control::backup::protocol::Frame::read(&mut stream).is_ok() {}

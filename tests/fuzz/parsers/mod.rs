@@ -1,4 +1,5 @@
-//! The targets for the parsers of bytes from the network and the disk.
+//! The fuzz targets for the parsers of bytes from the network and the disk. Each test below runs one target
+//! on the given number of mutated inputs.
 
 mod checks;
 mod seeds;

@@ -1,4 +1,4 @@
-//! Valid inputs of each parser.
+//! Valid inputs for each parser, from which the fuzzer's mutations start.
 
 use super::checks;
 use quorate_core::base::hex::from_hex;
@@ -26,6 +26,7 @@ pub fn http() -> Vec<Vec<u8>> {
     valid.map(Vec::from).into()
 }
 
+/// Returns peer frames: one real frame, and a minimal one for each kind of message.
 pub fn frames() -> Vec<Vec<u8>> {
     let (mut sealer, body) = (Sealer::new(NodeId(1), checks::link_keys()), Body::new(vec![7; 40].into()));
     let reply = forward::Reply {
@@ -39,7 +40,9 @@ pub fn frames() -> Vec<Vec<u8>> {
     };
     sealer.push(Priority::Bulk, GROUP_ONE, &forward::Message::Replied(reply).into()).unwrap();
     let first = sealer.seal(Priority::Bulk).parts.concat();
-    // A message of each kind that is valid with zeros or ones in all its fields.
+    // // Builds a frame with one message of this kind, whose `length` bytes all equal `fill`. The pairs are
+    // (offset, value) of the frame's length, its message count and the length of its headers, and then of the
+    // message's length, group and kind. For each kind, the first valid candidate becomes a seed.
     let filled = |kind: u8, length: usize, fill: u8| {
         let headers_len = (16 + length).next_multiple_of(quorate_core::wire::codec::HEADER_ALIGN);
         let mut frame = [&first[..HEADER_BYTES], &vec![0; headers_len]].concat();
@@ -65,6 +68,8 @@ pub fn frames() -> Vec<Vec<u8>> {
     valid
 }
 
+/// Runs a classical and a post-quantum handshake. Returns the bytes that each side received, after its mode
+/// byte.
 pub fn handshakes() -> Vec<Vec<u8>> {
     let transcripts = |mode: u8| {
         let (mut sides, mut ended) = ([checks::side(mode), checks::side(mode + 1)], [false; 2]);
@@ -93,7 +98,8 @@ pub fn snapshots() -> Vec<Vec<u8>> {
         include_str!("../../../src/store/tests/scripts.hex"),
         include_str!("../../../src/store/tests/versions.hex"),
     ];
-    // In these, one line is a snapshot. The other two are one snapshot in several lines.
+    // // In the fixtures above, each snapshot is one line that begins with `QUOSNAP` in hex. Each of the two
+    // below is one snapshot over several lines.
     let lines = fixtures.into_iter().flat_map(str::lines).filter(|line| line.starts_with("51554f534e4150"));
     let wrapped = [
         include_str!("../../../src/store/tests/snapshot_with_catalog.hex"),

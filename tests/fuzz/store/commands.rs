@@ -1,27 +1,34 @@
-//! Sequences of inline commands, one a line. `WATCH`, `MULTI` and `EXEC` are encoded as a front end does. Other lines:
+//! The fuzz target for sequences of inline commands, one per line. `WATCH`, `MULTI` and `EXEC` are encoded as
+//! a front end would encode them. These lines are instructions to the harness:
 //!
 //! ```text
-//! ONCE n command   names the command by sequence n       BATCH n    puts the next n commands into one batch
-//! SLEEP ms         advances the time of the log          FILL n     sets maxmemory, and leaves about n bytes free
-//! RESTORE          restarts a replica from a snapshot    UPGRADE    raises the feature level
+//! ONCE n command   runs the command as retry-safe request n
+//! BATCH n          puts the next n commands into one batch
+//! SLEEP ms         advances the log's time
+//! FILL n           sets maxmemory, and leaves about n bytes free
+//! RESTORE          restarts a replica from a snapshot
+//! UPGRADE          raises the feature level
 //! ```
 
 use super::number;
 use super::replicas::{Replicas, START, argv, is_ok, op_named};
 use quorate_resp::Op;
 
-/// The cap on time is for a whole input, so an input ends after this many lines, or bytes of data and replies.
+/// The fuzzer's time limit applies to a whole input, so only this many lines of it run.
 const LINES_MAX: usize = 400;
+/// An input also ends once the stored data and the replies exceed this size.
 const BYTES_MAX: u64 = 4 << 20;
 
 #[derive(Default)]
 struct Connection {
     /// The token of the latest `WATCH`, or 0.
     token: u64,
+    /// The encoded commands queued since `MULTI`, if a transaction is open.
     transaction: Option<Vec<u8>>,
 }
 
-/// An input is accepted if its last batch begins with a command that succeeds.
+/// Runs the lines of `input`. Returns whether the first command of the last batch succeeded, in which case
+/// the input counts as accepted.
 pub fn check(replicas: &mut Replicas, input: &[u8]) -> bool {
     let (mut connection, mut batch, mut missing) = (Connection::default(), Vec::new(), 0);
     let (mut is_accepted, mut reply_bytes) = (false, 0);
@@ -52,6 +59,7 @@ pub fn check(replicas: &mut Replicas, input: &[u8]) -> bool {
     is_accepted
 }
 
+/// Sets a memory limit of 1 MiB, after filling the store to about `free` bytes below it.
 fn fill(replicas: &mut Replicas, free: u32) {
     replicas.memory_mib_max = 0;
     for key in 0..20 {
@@ -64,7 +72,8 @@ fn fill(replicas: &mut Replicas, free: u32) {
 }
 
 impl Connection {
-    /// `None` if the command is unknown, or has been queued.
+    /// Encodes a command for a batch. Returns `None` if the command is unknown, or has been queued in a
+    /// transaction.
     fn encode(&mut self, replicas: &Replicas, argv: &[Vec<u8>]) -> Option<Vec<u8>> {
         let (sequence, argv) = match argv {
             [once, sequence, rest @ ..] if once == b"ONCE" => (number::<u64>(sequence), rest),

@@ -1,4 +1,5 @@
-//! The languages within arguments: JSON paths, queries, natural language and Lua.
+//! The fuzz targets for the languages inside command arguments: JSON paths, search queries, natural-language
+//! text and Lua. Each function returns whether the store accepted its input.
 
 use super::replicas::{Replicas, argv, is_ok};
 use super::split;
@@ -7,7 +8,9 @@ use quorate_resp::Op;
 
 const DOCUMENT: &[u8] = br#"{"a":[{"id":1,"s":"x","a":[1,2.5]},{"id":2,"s":"\u00e9y","b":null},[true,[]],-3],"b":{"a":{"a":9223372036854775807},"c d":"x"},"n":2}"#;
 
-/// `path;value;document`, of which the last two are optional. A refused write changes nothing, and nor does deleting what is not there.
+/// The input is `path;value;document`, of which the last two are optional. A refused write must change
+/// nothing, and neither may deleting a path that matches nothing. From feature level 4 (`METERING`) on, a
+/// write must also leave the document readable.
 pub fn json(replicas: &mut Replicas, input: &[u8]) -> bool {
     let mut parts = input.splitn(3, |byte| *byte == b';');
     let [path, value, document] = [&b"$"[..], b"1", DOCUMENT].map(|default| parts.next().unwrap_or(default));
@@ -46,7 +49,8 @@ pub fn json(replicas: &mut Replicas, input: &[u8]) -> bool {
     is_ok(&selected)
 }
 
-/// `query`, then a tab and options, for `FT.SEARCH` and `FT.AGGREGATE`. One replica has indexed each write, the other only the result.
+/// The input is a query, a tab and options, for `FT.SEARCH` and `FT.AGGREGATE`. One replica has indexed each
+/// write as it came, and the other only the final documents. Their replies must be equal.
 pub fn query(replicas: &mut Replicas, input: &[u8]) -> bool {
     replicas.set_up(&[
         "FT.CREATE i SCHEMA t TEXT SORTABLE u TEXT NOSTEM WEIGHT 2 g TAG n NUMERIC SORTABLE \
@@ -63,10 +67,12 @@ pub fn query(replicas: &mut Replicas, input: &[u8]) -> bool {
     replies.iter().any(|reply| is_ok(&reply.bytes))
 }
 
-/// `language text`. The text is indexed, and its first word finds it.
+/// The input is a language, a space and a text. The text is indexed, and a search for its first plain word
+/// must find it.
 pub fn text(replicas: &mut Replicas, input: &[u8]) -> bool {
     let (language, text) = split(input, b' ');
-    // Level 3 must keep the stems of the old Greek stemmer, and so also its panics. The tests of search show that they are contained.
+    // // Feature level 3 must keep the stems of the old Greek stemmer, and so also its panics, which is why
+    // Greek runs at the newest level. The tests of search show that those panics are contained.
     if language.eq_ignore_ascii_case(b"greek") {
         replicas.upgrade();
     }
@@ -82,7 +88,7 @@ pub fn text(replicas: &mut Replicas, input: &[u8]) -> bool {
     };
     assert!(finds(b"*"), "the document is not indexed");
     finds(&text[..text.len().min(48)]);
-    // A backslash joins words.
+    // // A backslash escapes a separator and so joins words. Only the text before the first one is used.
     let plain = split(text, b'\\').0.split_inclusive(|byte| *byte == b' ');
     let mut all = plain.filter_map(|word| std::str::from_utf8(word).ok()?.strip_suffix(' '));
     if let Some(word) =
@@ -94,7 +100,7 @@ pub fn text(replicas: &mut Replicas, input: &[u8]) -> bool {
     true
 }
 
-/// A script, with a key of each common type.
+/// The input is a Lua script. It runs on a store with one key of each common type.
 pub fn script(replicas: &mut Replicas, input: &[u8]) -> bool {
     replicas.set_up(&["SET k 1", "HSET h a 1 b 2", "RPUSH l a b c", "SADD s a b c", "ZADD z 1 a 2.5 b"]);
     is_ok(&replicas.call(Op::Eval, &[input, b"2", b"k", b"h", b"10", b"a\0\xff\r\nb", DOCUMENT]))

@@ -1,7 +1,8 @@
-//! The fuzz targets for what the store parses and executes. Each runs its input on two `replicas`.
+//! The fuzz targets for the commands and languages that the store parses and executes. Each runs its input on
+//! two replicas of a store, which must stay equal (see `replicas`).
 //!
 //! The first byte of an input chooses their mode (`Replicas::new`). In the rest,
-//! `` `3:a#` `` stands for `a0a1a2`, so that a short input can be wide or deep.
+//! `` `3:a#` `` stands for `a0a1a2`, so that a short input can expand to a long or deeply nested one.
 
 mod commands;
 mod languages;
@@ -23,6 +24,7 @@ macro_rules! target {
     };
 }
 
+/// Each row has the target's name, its check, and the separator of the seeds in `seeds/<name>.txt`.
 pub const TARGETS: &[Target] = &[
     target!("commands", commands::check, "\n\n"),
     target!("json", languages::json, "\n"),
@@ -31,7 +33,8 @@ pub const TARGETS: &[Target] = &[
     target!("script", languages::script, "\n"),
 ];
 
-/// Each part of the file, in one mode at either feature level.
+/// Splits `file` into seeds. Each part appears twice, with complementary mode bytes, and so runs at both the
+/// oldest and the newest feature level that the targets use.
 fn seeds(file: &str, separator: &str) -> Vec<Vec<u8>> {
     let parts = file.trim_end().split(separator).enumerate();
     parts
@@ -47,6 +50,7 @@ fn run(input: &[u8], check: fn(&mut Replicas, &[u8]) -> bool) -> bool {
     is_accepted
 }
 
+/// Expands the repetitions in backticks that the module header describes.
 fn expand(text: &[u8]) -> Vec<u8> {
     let mut expanded = Vec::new();
     for (at, part) in text.split(|byte| *byte == b'`').enumerate() {
@@ -66,7 +70,7 @@ fn expand(text: &[u8]) -> Vec<u8> {
     expanded
 }
 
-/// What is before and after the first `separator`.
+/// Returns the bytes before and after the first `separator`.
 fn split(text: &[u8], separator: u8) -> (&[u8], &[u8]) {
     let mut parts = text.splitn(2, |byte| *byte == separator);
     (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())

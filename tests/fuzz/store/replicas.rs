@@ -1,4 +1,6 @@
-//! Two replicas of a store that get the same log, and differ in everything that must not matter.
+//! The harness of the store's fuzz targets: two replicas of a store that apply the same log. They differ in
+//! everything that must not affect their state, such as background work and restarts, and any divergence
+//! panics.
 
 use quorate_core::base::{Body, GROUP_ONE, NodeId, NodeSet, Origin, Stamp, Term, level};
 use quorate_core::machine::Applier;
@@ -18,15 +20,19 @@ pub struct Replicas {
     serving: Store,
     /// The replica that only applies entries. `restore` replaces it with one loaded from its snapshot.
     silent: Store,
+    /// The feature level at which both replicas started.
     first_level: u64,
     /// Whether both replicas reply to entries, as in a Byzantine-tolerant group.
     compares_replies: bool,
+    /// The flags of every encoded command, which select RESP2 or RESP3.
     flags: u8,
+    /// The memory limit that each entry carries, or 0 for none.
     pub memory_mib_max: u32,
 }
 
 impl Replicas {
-    /// Bit 0 of `mode` starts at feature level 3, bit 1 selects RESP3, and bit 2 compares the replies to entries.
+    /// Bit 0 of `mode` starts the replicas at feature level 3 (`GROUPS`) instead of the newest. Bit 1 selects
+    /// RESP3, and bit 2 compares the replies to entries.
     pub fn new(mode: u8) -> Replicas {
         let first_level = if mode & 1 == 0 { level::NEWEST } else { level::GROUPS };
         Replicas {
@@ -63,7 +69,8 @@ impl Replicas {
         }
     }
 
-    /// Runs a batch: through the log if it writes.
+    /// Runs a batch, as a log entry if it writes and as a read otherwise. Checks that each command gets one
+    /// well-formed reply.
     pub fn submit(&mut self, body: Vec<u8>) -> Replies {
         let is_read = batch::Reader::new(&body).all(|command| command.op.is_read());
         let kind = if is_read { BatchKind::Read } else { BatchKind::Entry { has_replies: true } };
@@ -90,11 +97,13 @@ impl Replicas {
         replies
     }
 
+    /// Advances the log's time with an empty entry.
     pub fn advance(&mut self, milliseconds: u32) {
         let entry = self.entry();
         self.apply(Entry { stamp: Stamp(entry.stamp.0 + u64::from(milliseconds)), ..entry });
     }
 
+    /// Raises the feature level to the newest, by applying the only member's vote for it.
     pub fn upgrade(&mut self) {
         let vote = Vote { voter: ORIGIN.node, level: level::NEWEST, excused: NodeSet::default(), serial: 0 };
         let (origin, sequence) = (vote.origin(), vote.sequence());
@@ -125,6 +134,7 @@ impl Replicas {
         self.silent = restored;
     }
 
+    /// Returns an empty entry for the next slot.
     fn entry(&self) -> Entry {
         let (slot, stamp) = (self.serving.applied().next(), self.serving.timestamp().max(START));
         Entry { term: Term(1), slot, stamp, memory_mib_max: self.memory_mib_max, ..Entry::default() }
@@ -212,7 +222,8 @@ pub fn argv(line: &[u8]) -> Vec<Vec<u8>> {
     }
 }
 
-/// `SCOPE` is left out: it is a prefix of the next command, and has no reply of its own.
+/// Looks up a command by name. `SCOPE` is left out: it is a prefix of the next command, and has no reply of
+/// its own.
 pub fn op_named(name: &[u8]) -> Option<Op> {
     Op::ALL.iter().copied().find(|op| op.name().as_bytes() == name && *op != Op::Scope)
 }

@@ -27,22 +27,23 @@ pub struct Bounds {
     pub budget: Budget,
 }
 
-/// Numbers of events.
+/// A count for each kind of event: a limit in `Bounds`, and the number used so far in `State`.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub struct Budget {
     /// The number of commands at each proposer.
     pub commands: u8,
-    /// A timeout begins a new ballot, or repeats a request.
+    /// The number of timeouts. A timeout begins a new ballot, or repeats a request.
     pub timeouts: u8,
     pub crashes: u8,
     /// Writes that take time, and that a crash may lose. The others are durable at once.
     pub slow_writes: u8,
-    /// The last node loses its disk.
+    /// How often node 3 loses its disk.
     pub wipes: u8,
 }
 
 pub struct Cluster<C>(pub Bounds, pub PhantomData<C>);
 
+/// An event of the model. Nodes are given by their index, counted from 0.
 #[derive(Clone, Copy, Debug)]
 pub enum Event {
     Timeout(usize),
@@ -64,7 +65,10 @@ pub struct State<C> {
     mail: Vec<Mail>,
     /// The events that have happened so far. Its `commands` field is unused.
     used: Budget,
+    /// How many commands each node has proposed.
     commands: [u8; NODES as usize],
+    /// Whether any node has accused another of a protocol violation. All nodes are correct, so this must stay
+    /// false.
     accused: bool,
     proposed: BTreeSet<(Ballot, Value)>,
     committed: BTreeSet<Value>,
@@ -83,18 +87,21 @@ impl<C: Core> State<C> {
     fn chosen(&self) -> impl Iterator<Item = &(Ballot, Value)> {
         self.proposed.iter().filter(|it| 2 <= self.nodes.iter().filter(|node| node.has_accepted(it)).count())
     }
-    /// The arrival of a message from one node to another that passes `test`, with the highest ballot of those.
+    /// Returns the event that delivers a message from node `from` to node `to`. Among the sent messages whose
+    /// kind passes `test`, it takes the one with the highest ballot.
     pub fn arrival(&self, from: u8, to: u8, test: impl Fn(&Kind) -> bool) -> Event {
         let is_meant = |mail: &&Mail| (mail.from.0, mail.to.0) == (from, to) && test(&mail.message.kind);
         let newest = self.mail.iter().filter(is_meant).max_by_key(|mail| mail.message.ballot);
         Event::Deliver(newest.expect("such a message was sent").key)
     }
+    /// Returns the number of nodes with pending writes.
     fn writing(&self) -> usize {
         self.nodes.iter().filter(|node| 0 < node.writes()).count()
     }
 }
 
 impl<C: Core> Cluster<C> {
+    /// Adds a step's effects to the state. Drops the messages that lie outside the bounds.
     fn record(&self, state: &mut State<C>, effects: Effects) {
         state.accused |= effects.accused;
         state.proposed.extend(effects.proposed);
@@ -106,7 +113,8 @@ impl<C: Core> Cluster<C> {
                 }
                 Kind::Accept { entries } => entries[0].slot.0 <= self.0.slots,
                 Kind::Accepted { .. } => true,
-                // The ids of fetches would make the state space infinite.
+                // // These arrive only with `all_messages`. All other kinds are dropped, because the ids of
+                // fetches would make the state space infinite.
                 Kind::Chosen { .. } | Kind::Commit | Kind::Reject { .. } => self.0.all_messages,
                 _ => false,
             };
@@ -116,6 +124,8 @@ impl<C: Core> Cluster<C> {
         }
     }
 
+    /// Runs `act` on the node with index `at`. Its writes become durable at once, unless `is_slow` is set or
+    /// earlier writes are pending.
     fn act(&self, state: &mut State<C>, at: usize, is_slow: bool, act: impl FnOnce(&mut Node<C>) -> Effects) {
         // A log is written in order, so all writes wait behind a slow one.
         let is_quick = state.nodes[at].writes() == 0 && !is_slow;
@@ -127,6 +137,7 @@ impl<C: Core> Cluster<C> {
         }
     }
 
+    /// Applies an event to the state.
     fn happen(&self, state: &mut State<C>, event: Event, is_slow: bool) {
         match event {
             Event::Timeout(at) => {

@@ -2,9 +2,8 @@
 //! that loses, delays, reorders and duplicates messages, disks that lose unsynced writes, and timeouts at any
 //! step.
 //!
-//! The test `full_tier_the_given_bounds_are_safe` explores
-//! `QUORATE_PAXOS_MODEL=has_leader,proposers,alpha,slots,all_messages,commands,timeouts,crashes,slow_writes,wipes`,
-//! which may take hours.
+//! The test `full_tier_the_given_bounds_are_safe` takes its bounds from
+//! `QUORATE_PAXOS_MODEL=has_leader,proposers,alpha,slots,all_messages,commands,timeouts,crashes,slow_writes,wipes`, and may then take hours. `has_leader` is 1 for Multi-Paxos. The others are the fields of `Bounds` and `Budget`.
 
 mod cluster;
 mod node;
@@ -16,15 +15,17 @@ use node::Core;
 use quorate_consensus::paxos::{MultiPaxos, Paxos};
 use std::marker::PhantomData;
 
+/// This and the next two constants name conditions of `Model::SOMETIMES`, which a test expects to reach.
 const CONFLICT: &str = "two values are proposed in a slot";
 const ADOPTION: &str = "a later ballot chooses an earlier one's value";
 const AFTER_CRASH: &str = "a command is committed after a crash";
 
-/// Two proposers compete for one slot.
+/// Returns the bounds in which two proposers compete for one slot.
 fn duel(budget: Budget) -> Bounds {
     Bounds { proposers: 2, alpha: 1, slots: 1, all_messages: false, budget }
 }
 
+/// Explores the model, and asserts that every invariant holds and that each expected condition is reached.
 fn is_safe<C: Core>(bounds: Bounds, expected_conditions: &[&str]) {
     let report = explore::explore(&Cluster::<C>(bounds, PhantomData));
     report.print(bounds);

@@ -45,7 +45,7 @@ impl Core for MultiPaxos {
     }
 }
 
-/// A value in a slot. The command is 0 for a no-op.
+/// A value in a slot. `command` is the command's sequence number, or 0 for a no-op.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Value {
     pub slot: Slot,
@@ -116,12 +116,13 @@ pub struct Node<C> {
     state_hash: u64,
 }
 
-/// The visible effects of a step.
+/// The effects of a step that the model observes.
 #[derive(Default)]
 pub struct Effects {
     pub sent: Vec<Mail>,
     pub proposed: Vec<(Ballot, Value)>,
     pub committed: Vec<Value>,
+    /// Whether the core accused a peer of a protocol violation.
     pub accused: bool,
 }
 
@@ -149,7 +150,7 @@ impl<C: Core> Node<C> {
         let (durable, writes, held) = (Ticket::ZERO, Vec::new(), Vec::new());
         let mut node =
             Node { id, alpha, core, now: Instant::ZERO, out, disk, durable, writes, held, state_hash: 0 };
-        // The status messages of a start are lost.
+        // // The status messages that a starting node sends are dropped.
         node.step(Input::Links { linked: members });
         node
     }
@@ -160,7 +161,7 @@ impl<C: Core> Node<C> {
     pub fn writes(&self) -> usize {
         self.writes.len()
     }
-    /// Whether it has ever durably accepted this proposal.
+    /// Whether the node has ever durably accepted this proposal.
     pub fn has_accepted(&self, proposal: &(Ballot, Value)) -> bool {
         self.disk.votes.contains(proposal)
     }
@@ -206,6 +207,8 @@ impl<C: Core> Node<C> {
         Node::start(self.id, self.alpha, Disk { generation, votes, ..Disk::default() })
     }
 
+    /// Empties the core's outbox. Its records become one pending write, and each message is sent or held
+    /// until its ticket is durable.
     fn drain(&mut self, effects: &mut Effects) {
         let (id, out) = (self.id, &mut self.out);
         effects.accused = 0 < out.faults.drain(..).count();
@@ -225,7 +228,8 @@ impl<C: Core> Node<C> {
             }
             let mail = Mail::new(id, to, message);
             match send.after {
-                // A repeated request would otherwise add answers without end.
+                // // Holds each message only once. A repeated request would otherwise add answers without
+                // end.
                 Some(_) if self.held.iter().any(|(_, held)| held.key == mail.key) => (),
                 Some(ticket) if self.durable < ticket => self.held.push((ticket, mail)),
                 _ => effects.sent.push(mail),

@@ -1,5 +1,6 @@
-//! Single paths through the model, for bugs that are too deep for the default bounds and too rare for random
-//! seeds.
+//! Scripted paths through the Paxos model, for bugs that are too deep for the default bounds and too rare for
+//! random seeds. Each scenario must keep the model's safety properties. `assert_reached` checks that it
+//! produced the intended situation.
 
 use super::super::explore::Model;
 use super::cluster::{Bounds, Budget, Cluster, Event, State};
@@ -10,13 +11,15 @@ use quorate_core::base::Slot;
 use quorate_core::wire::paxos::Kind;
 use std::marker::PhantomData;
 
-/// Nodes are named by their ids. Every property of the model is checked after each step.
+/// One path through the model. Its methods take node ids, counted from 1. Every property is checked after
+/// each step.
 struct Run<C> {
     model: Cluster<C>,
     state: State<C>,
 }
 
 impl<C: Core> Run<C> {
+    /// Starts a path with `alpha` slots, all of which may be open at once.
     fn new(alpha: u64) -> Run<C> {
         let bounds = Bounds { alpha, slots: alpha, ..duel(Budget { commands: 2, ..Budget::default() }) };
         let model = Cluster(bounds, PhantomData);
@@ -37,6 +40,7 @@ impl<C: Core> Run<C> {
     fn deliver(&mut self, from: u8, to: u8, test: impl Fn(&Kind) -> bool) {
         self.step(self.state.arrival(from, to, test), false);
     }
+    /// Delivers the proposer's Prepare to the acceptor.
     fn prepare(&mut self, proposer: u8, acceptor: u8) {
         self.deliver(proposer, acceptor, |kind| {
             matches!(kind, Kind::Prepare { .. } | Kind::PrepareFrom { .. })
@@ -50,6 +54,7 @@ impl<C: Core> Run<C> {
             is_slow,
         );
     }
+    /// Delivers the proposer's Accept for `slot` to the acceptor.
     fn accept(&mut self, proposer: u8, acceptor: u8, slot: u64) {
         let is_meant =
             |kind: &Kind| matches!(kind, Kind::Accept { entries } if entries[0].slot == Slot(slot));
@@ -62,7 +67,8 @@ impl<C: Core> Run<C> {
     }
 }
 
-/// Node 1 holds the value of the first ballot, and the second ballot chooses another.
+/// Node 1 has accepted a value in the first ballot, and the second ballot chooses another. When node 1 leads
+/// again, it must adopt the value of the higher ballot.
 pub fn the_highest_reported_ballot_wins() {
     let mut run = Run::<MultiPaxos>::new(1);
     run.time_out(1);
@@ -76,7 +82,8 @@ pub fn the_highest_reported_ballot_wins() {
     run.assert_reached(super::CONFLICT);
 }
 
-/// Two proposers begin the same round, and one acceptor promises to both.
+/// Two proposers begin the same round, and one acceptor promises to both. They propose different values, so
+/// their ballots must differ.
 pub fn two_proposers_have_different_ballots() {
     let mut run = Run::<Paxos>::new(1);
     for proposer in [1, 2] {
@@ -86,7 +93,8 @@ pub fn two_proposers_have_different_ballots() {
     run.assert_reached(super::CONFLICT);
 }
 
-/// Nodes 1 and 3 choose a value. Node 3 then loses its disk, and reports nothing to node 2.
+/// Nodes 1 and 3 choose a value. Node 3 then loses its disk, and reports no value to node 2. Node 2 must not
+/// count that promise and propose another value.
 pub fn an_acceptor_without_its_disk_does_not_count() {
     let mut run = Run::<Paxos>::new(1);
     run.propose(1);
@@ -97,7 +105,8 @@ pub fn an_acceptor_without_its_disk_does_not_count() {
     run.phase_1(2, 3, false);
 }
 
-/// A proposer sends a value, loses its own copy in a crash, and then has another value for the slot.
+/// A proposer sends a value, loses its own copy in a crash, and then has another value for the slot. It must
+/// not reuse the ballot.
 pub fn a_restarted_proposer_takes_a_new_ballot() {
     let mut run = Run::<Paxos>::new(1);
     run.propose(1);
@@ -109,7 +118,8 @@ pub fn a_restarted_proposer_takes_a_new_ballot() {
     run.assert_reached(super::CONFLICT);
 }
 
-/// The acceptance of a leader's earlier ballot arrives when it has proposed another value.
+/// An acceptance of a leader's earlier ballot arrives after it has proposed another value in a new ballot. It
+/// must not count for that value.
 pub fn a_late_acceptance_counts_for_no_later_ballot() {
     let mut run = Run::<MultiPaxos>::new(1);
     run.time_out(1);
@@ -122,7 +132,8 @@ pub fn a_late_acceptance_counts_for_no_later_ballot() {
     run.assert_reached(super::CONFLICT);
 }
 
-/// Only the second of a leader's two proposals reaches its successor.
+/// Only the second of a leader's two proposals reaches its successor, which must fill the first slot with a
+/// no-op.
 pub fn a_new_leader_fills_a_gap() {
     let mut run = Run::<MultiPaxos>::new(2);
     run.time_out(1);

@@ -42,7 +42,7 @@ pub struct Replica {
 pub enum Event {
     /// The message with this number arrives.
     Hears(u32),
-    /// Its view-change timeout fires.
+    /// The replica's view-change timeout fires.
     TimesOut,
 }
 
@@ -54,13 +54,14 @@ pub struct Step {
     pub envelopes: Vec<u32>,
 }
 
-/// All replica states, messages and transitions seen so far.
+/// The cache of all replica states, messages and transitions seen so far.
 pub struct Book {
     byzantine: NodeSet,
     options: Options,
     replicas: Vec<Replica>,
     by_state_hash: HashMap<u64, u32>,
     envelopes: Vec<Envelope>,
+    /// The number of each message, by the hash of its `Debug` text.
     by_text: HashMap<u64, u32>,
     steps: HashMap<(u32, Event), Rc<Step>>,
 }
@@ -209,7 +210,7 @@ impl Replica {
     pub fn view(&self) -> View {
         self.host.core.view()
     }
-    /// Whether it is active in a view after the first.
+    /// Whether the replica is active in a view after the first.
     pub fn has_begun_anew(&self) -> bool {
         View(0) < self.view() && self.host.core.is_active()
     }

@@ -42,6 +42,8 @@ pub fn all(attacker: NodeId, batches: &[Batch; 2], views: u64) -> Vec<Envelope> 
     others.flat_map(|to| said.iter().map(move |message| envelope(to, message)).collect::<Vec<_>>()).collect()
 }
 
+/// Returns the attacker's votes for `batch` in `view`: a pre-prepare if it `leads` that view and a prepare
+/// otherwise, and a commit.
 fn votes(view: View, leads: bool, batch: &Batch) -> Vec<Message> {
     let entry = entry(batch);
     let votes = vec![Vote { slot: entry.slot, digest: digest(&entry) }];

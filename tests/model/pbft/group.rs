@@ -1,5 +1,5 @@
 //! The model of four PBFT replicas, one of which may be Byzantine. A link delivers its messages in order or
-//! not at all.
+//! not at all. Replica states and messages appear as numbers, which `Book` assigns.
 
 use super::super::explore::{Model, Property};
 use super::book::{Book, Event, NODES, Replica, Step};
@@ -31,6 +31,7 @@ pub struct Bounds {
 
 pub struct Group {
     bounds: Bounds,
+    /// A deliberate bug to switch on, if any.
     canary: Option<Canary>,
     book: RefCell<Book>,
     /// The numbers of the messages that the attacker may send.
@@ -56,7 +57,9 @@ pub struct State {
     replicas: [u32; NODES],
     /// The link and number of each message in flight. They are sorted by link, with the oldest first on each.
     mail: Vec<(u8, u32)>,
+    /// The number of timeouts so far.
     timeouts: u8,
+    /// The number of forged messages so far.
     forgeries: u8,
 }
 
@@ -66,10 +69,12 @@ fn link(from: NodeId, to: NodeId) -> u8 {
 }
 
 impl State {
+    /// Appends a message to a link.
     fn post(&mut self, link: u8, envelope: u32) {
         let place = self.mail.partition_point(|(other, _)| *other <= link);
         self.mail.insert(place, (link, envelope));
     }
+    /// Returns the oldest message of each link, as its index in `mail`, its link and its number.
     fn oldest(&self) -> impl Iterator<Item = (usize, u8, u32)> {
         let is_oldest = |at: usize| at == 0 || self.mail[at - 1].0 != self.mail[at].0;
         (0..self.mail.len()).filter(move |at| is_oldest(*at)).map(|at| (at, self.mail[at].0, self.mail[at].1))
@@ -110,6 +115,7 @@ impl Group {
         self.take(state, at, &step);
         is_news
     }
+    /// Stores a step's result: the new state of replica `at`, and the messages that it sent.
     fn take(&self, state: &mut State, at: usize, step: &Step) {
         state.replicas[at] = step.replica;
         for envelope in &step.envelopes {
@@ -118,7 +124,7 @@ impl Group {
         }
     }
 
-    /// Delivers at once the messages that have no effect now or later.
+    /// Removes the messages that would have no effect now or later, which keeps the state space small.
     fn tidy(&self, state: &mut State) {
         loop {
             let idle = state
@@ -128,6 +134,7 @@ impl Group {
             state.mail.remove(at);
         }
     }
+    /// Whether delivering this message would have no effect, now or later.
     fn is_idle(&self, state: &State, link: u8, envelope: u32) -> bool {
         let replica = state.replicas[usize::from(link) % NODES];
         let is_early = || {
@@ -141,6 +148,7 @@ impl Group {
         !is_early() && !changes()
     }
 
+    /// Calls `look` for each correct replica.
     fn correct(&self, state: &State, mut look: impl FnMut(&Replica)) {
         let book = self.book.borrow();
         let correct = (0..NODES).filter(|at| !self.is_byzantine(*at));

@@ -19,6 +19,8 @@ use group::{Bounds, Group};
 use quorate_core::base::NodeId;
 use quorate_core::base::canary::Canary;
 
+/// Explores the model and prints its size. `canary` switches on a deliberate bug, which the model must then
+/// find.
 fn explore(bounds: Bounds, canary: Option<Canary>) -> Report {
     let group = Group::new(bounds, canary);
     let report = explore::explore(&group);
@@ -28,7 +30,8 @@ fn explore(bounds: Bounds, canary: Option<Canary>) -> Report {
     report
 }
 
-/// Parses bounds in the order of their fields. 0 means no attacker, or no fast path.
+/// Parses `views,timeouts,requests,attacker,forgeries,fast` into `Bounds`. `requests` is 1 or 2, `attacker`
+/// is a node id or 0 for none, and `fast` is 1 to enable the fast path.
 fn bounds(text: &str) -> Bounds {
     let numbers: Vec<u8> = text.split(',').map(|n| n.parse().expect("six small numbers")).collect();
     let [views, timeouts, requests, attacker, forgeries, fast] = numbers[..] else {
@@ -90,6 +93,7 @@ fn the_model_finds_a_view_change_that_leaves_out_what_prepared() {
     assert_eq!(report.broken.map(|(property, _)| property), Some("nobody correct is accused"));
 }
 
+/// With the bug, a replica decides a value because a single peer reports it as decided.
 #[test]
 fn the_model_finds_a_decision_that_rests_on_one_report() {
     let report = explore(bounds("0,0,2,1,4,1"), Some(Canary::OneVoiceDecides));

@@ -36,6 +36,7 @@ pub struct Bounds {
 
 pub struct Cluster {
     pub bounds: Bounds,
+    /// A deliberate bug to switch on, if any.
     pub canary: Option<Canary>,
 }
 
@@ -46,6 +47,7 @@ pub struct Action {
     is_slow: bool,
 }
 
+/// The kind of an action. Nodes are given by their index, counted from 0.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum What {
     /// A time-out fires: an election, or a heartbeat.
@@ -83,8 +85,9 @@ pub struct State {
 pub struct Decided {
     pub slot: Slot,
     pub term: Term,
-    /// 0 for an entry without command.
+    /// The command's sequence number, or 0 for an entry without a command.
     pub command: u64,
+    /// The term of the node that first reported the entry as committed.
     pub during: Term,
 }
 
@@ -115,6 +118,8 @@ impl fmt::Debug for State {
 }
 
 impl State {
+    /// Records the effects of a step of node `at`: its leadership, its commits and its messages. `link` is
+    /// the capacity of a link.
     fn settle(&mut self, at: usize, link: usize, effects: Effects) {
         let raft = &self.nodes[at].raft;
         let during = raft.term();
@@ -136,7 +141,7 @@ impl State {
         let was_idle = self.nodes[at].writes() == 0;
         let effects = act(Arc::make_mut(&mut self.nodes[at]));
         self.settle(at, link, effects);
-        // A log is written in order: behind a slow write all others wait.
+        // // A log is written in order, so all writes wait behind a slow one.
         while was_idle && !is_slow && 0 < self.nodes[at].writes() {
             let effects = Arc::make_mut(&mut self.nodes[at]).finish_writes();
             self.settle(at, link, effects);
@@ -153,6 +158,7 @@ impl State {
 }
 
 impl Cluster {
+    /// Applies an action to the state.
     fn happen(&self, state: &mut State, Action { what, is_slow }: Action) {
         match what {
             What::Timeout(node) => {

@@ -13,13 +13,15 @@ use super::explore::{self, Report};
 use cluster::{Bounds, Cluster};
 use quorate_core::base::canary::Canary;
 
+/// Explores the model and prints its size. `canary` switches on a deliberate bug, which the model must then
+/// find.
 fn explore(bounds: Bounds, canary: Option<Canary>) -> Report {
     let report = explore::explore(&Cluster { bounds, canary });
     report.print(bounds);
     report
 }
 
-/// Parses bounds in the order of their fields.
+/// Parses `terms,commands,crashes,heartbeats,slow_writes,candidates,link`, the fields of `Bounds`.
 fn bounds(text: &str) -> Bounds {
     let numbers: Vec<u64> = text.split(',').map(|n| n.parse().expect("seven numbers")).collect();
     let [terms, commands, crashes, heartbeats, slow_writes, candidates, link] = numbers[..] else {
@@ -31,6 +33,7 @@ fn bounds(text: &str) -> Bounds {
     Bounds { terms, commands, crashes, heartbeats, slow_writes, candidates, link: link as usize }
 }
 
+/// Asserts that every invariant holds, and that each expected condition of `Model::SOMETIMES` is reached.
 fn is_safe(bounds: Bounds, expected_conditions: &[&str]) {
     explore(bounds, None).assert_safe(expected_conditions);
 }

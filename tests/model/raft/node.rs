@@ -25,7 +25,7 @@ pub type Mail = super::super::mail::Mail<Message>;
 struct Disk {
     term: Term,
     vote: Option<NodeId>,
-    /// From slot 1 on.
+    /// The log, from slot 1 on.
     entries: Vec<Entry>,
 }
 
@@ -66,7 +66,7 @@ pub struct Node {
     state_hash: u64,
 }
 
-/// The visible effects of a step.
+/// The effects of a step that the model observes.
 #[derive(Default)]
 pub struct Effects {
     pub sent: Vec<Mail>,
@@ -136,6 +136,8 @@ impl Node {
         Node::start(self.id, disk)
     }
 
+    /// Empties the core's outbox. Its records become one pending write, and each message is sent or held
+    /// until its ticket is durable.
     fn drain(&mut self, effects: &mut Effects) {
         let (id, out) = (self.id, &mut self.out);
         effects.accused = 0 < out.faults.drain(..).count();

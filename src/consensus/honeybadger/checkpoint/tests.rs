@@ -1,4 +1,10 @@
-//! Tests of several checkpointers with simulated stores. The test decides the entries.
+//! Tests HoneyBadgerBFT's `Checkpointer`, which certifies snapshots, compacts the log, transfers state and
+//! changes the members. A group of checkpointers runs with simulated stores, and the test takes the place of
+//! the consensus core.
+//!
+//! An *epoch* is one run of the protocol, and here always commits three entries. `Membership::epoch` numbers
+//! the memberships instead. A snapshot is *stable* once enough members have signed its digest. To *deal* is
+//! to give a membership its threshold keys.
 
 use super::message::{Checkpoint, Stable, Status};
 use super::*;
@@ -39,6 +45,7 @@ fn second_members() -> Membership {
     next.admit(MemberId::new(5).unwrap(), member(5));
     dealt(next)
 }
+/// A request to change to `membership`, signed with the key `signer`.
 fn request(membership: Membership, signer: u8) -> Batch {
     let reconfig = ReconfigRequest::immediate(ClusterId::default(), membership);
     Signed::decode(&Signed::new(&reconfig, 1, GROUP_ONE, &key(signer)).bytes()).unwrap()
@@ -101,7 +108,8 @@ impl Replica {
         Ok(Replica { core, out, disk, applied, writing, events, is_cut_off, has_slow_disk, is_corrupt })
     }
 
-    /// Calls `settle`, and then does the work of the core and of the node.
+    /// Lets the checkpointer emit its pending output (`settle`), and then plays the consensus core, the log
+    /// and the store.
     fn turn(&mut self, now: Instant) {
         self.core.settle(now, &mut self.out);
         while let Some(event) = self.core.next_event() {
@@ -122,6 +130,7 @@ impl Replica {
         }
     }
 
+    /// Simulates the store: applies the commits, and answers the requests for digests and snapshots.
     fn store(&mut self) -> Vec<Input<()>> {
         for entry in self.out.commits.drain(..).map(|commit| commit.entry) {
             self.applied.0 =
@@ -221,11 +230,12 @@ impl Group {
         }
         self.run(8);
     }
+    /// The replicas `ids` commit `count` epochs.
     fn epochs(&mut self, ids: &[u8], count: usize) {
         (0..count).for_each(|_| self.decide(ids, None));
     }
 
-    /// Each round takes 50 ms.
+    /// Runs rounds of 50 ms. In each, every replica takes a turn and the messages that are due arrive.
     fn run(&mut self, rounds: usize) {
         for _ in 0..rounds {
             self.now = self.now.after(Duration::from_millis(50));
@@ -255,6 +265,7 @@ impl Group {
             replica.core.receive(self.now, NodeId(from), &body, &mut replica.out);
         }
     }
+    /// Runs a few rounds, and checks that no replica has a timer left.
     fn assert_silent(&mut self) {
         self.run(8);
         assert!(self.replicas.values().all(|replica| replica.core.deadline().is_none()));
@@ -331,12 +342,14 @@ fn a_snapshot_becomes_stable_after_all_have_lost_their_signatures() {
     assert!(matches!(Replica::start(1, without_snapshot), Err(RecoveryError::Snapshot { .. })));
 }
 
+/// Node 4 misses seven epochs. Node 1 sends it a corrupt state, so it reports node 1 and downloads the state
+/// from another peer.
 #[test]
 fn a_lagging_replica_leaves_a_false_source_and_resumes_after_the_certified_epoch() {
     let mut group = Group::new();
     group.at(4).is_cut_off = true;
     group.epochs(&[1, 2, 3], 7);
-    // The proofs come from the logs.
+    // After the restart, the signatures on the stable checkpoint can only come from the logs.
     ALL.iter().for_each(|id| group.restart(*id));
     group.at(1).is_corrupt = true;
     group.run(40);

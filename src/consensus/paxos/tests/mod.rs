@@ -1,5 +1,10 @@
-//! Tests of single-decree Paxos and Multi-Paxos on a small in-memory network. The simulator and the model
-//! checker test them more thoroughly.
+//! Tests single-decree Paxos (without a leader) and Multi-Paxos on a small in-memory network. The simulator
+//! and the model checker test them more thoroughly.
+//!
+//! The `Network` checks agreement as it runs. `write(n)` gets `n` batches chosen, `run` takes milliseconds,
+//! and `converge` runs until all connected members have applied every chosen entry. `isolate` cuts off
+//! exactly the given nodes, so an empty list heals the network. With `has_links`, the cores are told which
+//! peers are connected.
 
 mod network;
 
@@ -106,6 +111,8 @@ fn an_idle_group_is_silent_and_wakes_for_a_request<C: Core>() {
     falls_silent(&mut net);
 }
 
+/// Adds the node `id` as a learner, and starts it with an empty disk. Returns its position, which for id 64
+/// is that of node 1.
 fn add_learner<C: Core>(net: &mut Network<C>, id: u32) -> NodeId {
     let id = MemberId::new(id).unwrap();
     net.change(|next| {
@@ -167,6 +174,8 @@ fn a_node_with_an_empty_disk_does_not_vote_for_its_predecessor<C: Core>() {
     net.converge();
 }
 
+/// A *canary* is a deliberate bug that a test must detect. With this one, the node with the empty disk votes
+/// in place of its predecessor.
 #[cfg(feature = "canaries")]
 #[test]
 #[should_panic(expected = "two values are chosen in one slot")]

@@ -1,4 +1,4 @@
-//! [`Network`]: a group of cores with their logs, stores and links in memory. It checks agreement and reads as it runs.
+//! [`Network`]: the test harness for the Paxos cores, a group with its logs, stores and links in memory. As it runs, it checks that replicas agree on each slot and that no read misses an earlier write.
 
 use super::super::{MultiPaxos, Paxos, Replay, Replica, Setup};
 use crate::raft::{Base, Mark, Options};
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 type Filter = Box<dyn FnMut(u8, u8, &Kind) -> bool>;
 
+/// How many slots above its commit index a proposer may use.
 pub const ALPHA: u64 = 4;
 const TICK: Duration = Duration::from_millis(5);
 const SNAPSHOT_BYTES: u64 = 50;
@@ -44,10 +45,12 @@ pub struct Node<C> {
     pub base: Base,
     out: Outbox,
     log: Vec<Record>,
+    /// The messages that wait for a record to become durable.
     gate: Vec<Send>,
     inputs: VecDeque<Input<Message>>,
     pub applied: Slot,
     snapshot: Slot,
+    /// How many snapshots the node has received from peers.
     pub installs: usize,
 }
 
@@ -56,7 +59,9 @@ pub struct Network<C> {
     pub prng: Prng,
     pub nodes: BTreeMap<NodeId, Node<C>>,
     initial: NodeSet,
+    /// Selects the preferred leader, as an index into the members.
     pub leader_offset: Option<usize>,
+    /// Whether the cores are told which peers are connected (`Input::Links`).
     pub has_links: bool,
     /// These nodes neither send nor receive.
     pub isolated: NodeSet,
@@ -70,6 +75,7 @@ pub struct Network<C> {
     pub decided: Vec<Entry>,
     /// For each open read, the length of `decided` when it began.
     reads: BTreeMap<u64, usize>,
+    /// How many reads have been answered.
     pub answered: usize,
     sequence: u64,
 }
@@ -116,6 +122,7 @@ impl<C: Core> Network<C> {
         net
     }
 
+    /// The slot, term and timestamp of the chosen entry at `slot`.
     fn mark(&self, slot: Slot) -> Mark {
         let last = self.decided[..slot.0 as usize].last();
         last.map_or(Mark::ZERO, |entry| Mark { slot, term: entry.term, stamp: entry.stamp })
@@ -134,6 +141,7 @@ impl<C: Core> Network<C> {
         self.members_at(Slot(self.decided.len() as u64)).now().map_or(initial, |(_, now)| now.clone())
     }
 
+    /// Starts the node `me` from its log records and its snapshot at the slot `snapshot`.
     pub fn boot(&mut self, me: NodeId, base: Base, log: Vec<Record>, snapshot: Slot) {
         let mut replay = Replay::new(&options());
         log.iter().for_each(|record| replay.record(record.clone()).unwrap());
@@ -170,6 +178,7 @@ impl<C: Core> Network<C> {
         );
         self.boot(NodeId(id), base, log, snapshot);
     }
+    /// Cuts off exactly these nodes, and reconnects all others.
     pub fn isolate(&mut self, ids: &[u8]) {
         self.isolated = ids.iter().copied().map(NodeId).collect();
         self.tell_links();
@@ -185,6 +194,7 @@ impl<C: Core> Network<C> {
     pub fn core(&self, id: u8) -> &C {
         &self.nodes[&NodeId(id)].core
     }
+    /// Queues an input for the node's next turn.
     pub fn tell(&mut self, id: u8, input: Input<Message>) {
         self.nodes.get_mut(&NodeId(id)).unwrap().inputs.push_back(input);
     }
@@ -264,6 +274,7 @@ impl<C: Core> Network<C> {
             self.tick();
         }
     }
+    /// Runs until every connected member has applied all chosen entries.
     #[track_caller]
     pub fn converge(&mut self) {
         self.run_until("all stores to be level", |net| {
@@ -272,6 +283,8 @@ impl<C: Core> Network<C> {
         });
     }
 
+    /// Advances the time by one `TICK`, delivers the messages in flight, and gives each node a turn. A
+    /// `fault` of 0 delivers a message, 1 loses it, 2 and 3 delay it, and 4 repeats it.
     fn tick(&mut self) {
         self.now = self.now.after(TICK);
         for (from, to, message) in std::mem::take(&mut self.in_flight) {

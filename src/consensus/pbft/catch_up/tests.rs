@@ -1,5 +1,5 @@
-//! Tests of catching up in PBFT. A request that a Byzantine replica can repeat at will must not cost a
-//! correct replica more than it costs the attacker.
+//! Tests how PBFT replicas help a lagging peer to catch up. A request that a Byzantine replica can repeat at
+//! will must not cost a correct replica more than it costs the attacker.
 
 use super::super::{Options, Setup};
 use super::*;
@@ -40,11 +40,12 @@ fn replica(me: u8, slots: u64) -> (Pbft, Outbox) {
 
 /// Sends the attacker's status, which claims that it has executed nothing. Returns how many messages of the
 /// answer match `is_match`.
-fn ask(replica: &mut Pbft, now: Instant, out: &mut Outbox, is_match: fn(&Message) -> bool) -> usize {
+fn send_status(replica: &mut Pbft, now: Instant, out: &mut Outbox, is_match: fn(&Message) -> bool) -> usize {
     let message = Message::Status(Status { bodies: true, ..Status::at(View(0), Slot::ZERO) });
     replica.step(now, Input::Receive { from: ATTACKER, message }, out);
     count(out, is_match)
 }
+/// Drains the sent messages, and returns how many match `is_match`.
 fn count(out: &mut Outbox, is_match: fn(&Message) -> bool) -> usize {
     let is_match = |send: &crate::Send| match &send.message {
         quorate_core::wire::Message::Pbft(message) => is_match(message),
@@ -52,7 +53,14 @@ fn count(out: &mut Outbox, is_match: fn(&Message) -> bool) -> usize {
     };
     out.sends.drain(..).filter(is_match).count()
 }
-fn lose(replica: &mut Pbft, now: Instant, out: &mut Outbox, is_match: fn(&Message) -> bool) -> usize {
+/// Reports that the connection to the attacker was lost. Returns how many of the resent messages match
+/// `is_match`.
+fn lose_connection(
+    replica: &mut Pbft,
+    now: Instant,
+    out: &mut Outbox,
+    is_match: fn(&Message) -> bool,
+) -> usize {
     replica.step(now, Input::Lost { peer: ATTACKER }, out);
     count(out, is_match)
 }
@@ -63,13 +71,15 @@ fn votes_are_resent_after_a_pause_or_once_after_a_reconnection() {
     let (mut replica, mut out) = replica(2, 3);
     let (soon, later) =
         (Instant::ZERO.after(Duration::from_millis(6)), Instant::ZERO.after(Duration::from_millis(60)));
-    assert_eq!(ask(&mut replica, Instant::ZERO, &mut out, is_vote), 1);
-    assert_eq!(ask(&mut replica, soon, &mut out, is_vote), 0);
-    assert_eq!(lose(&mut replica, soon, &mut out, is_vote), 1);
-    assert_eq!(lose(&mut replica, soon, &mut out, is_vote), 0);
-    assert_eq!(ask(&mut replica, later, &mut out, is_vote), 1);
+    assert_eq!(send_status(&mut replica, Instant::ZERO, &mut out, is_vote), 1);
+    assert_eq!(send_status(&mut replica, soon, &mut out, is_vote), 0);
+    assert_eq!(lose_connection(&mut replica, soon, &mut out, is_vote), 1);
+    assert_eq!(lose_connection(&mut replica, soon, &mut out, is_vote), 0);
+    assert_eq!(send_status(&mut replica, later, &mut out, is_vote), 1);
 }
 
+/// The attacker reports each of these slots as executed. An answer covers 256 slots, and the next is sent at
+/// once only if the attacker has moved beyond the previous one.
 #[test]
 fn the_rest_of_a_long_answer_comes_without_a_pause_but_only_once() {
     let (mut replica, mut out) = replica(2, 0);
@@ -89,6 +99,8 @@ fn the_rest_of_a_long_answer_comes_without_a_pause_but_only_once() {
     assert_eq!(answers, [1, 0, 1, 0, 0, 1, 0]);
 }
 
+/// `compacted_after` takes a snapshot's slot, the bytes logged since the previous snapshot, and the last slot
+/// that the peer has executed. It returns the slot up to which the log is then compacted.
 #[test]
 fn the_log_is_kept_for_a_lagging_peer_within_limits() {
     let (mut replica, mut out) = replica(2, 0);
@@ -116,11 +128,11 @@ fn the_log_is_kept_for_a_lagging_peer_within_limits() {
 fn repeated_reconnections_do_not_resend_all_open_slots_each_time() {
     let is_proposal = |message: &Message| matches!(message, Message::PrePrepare { .. });
     let (mut replica, mut out) = replica(1, 3);
-    assert_eq!(ask(&mut replica, Instant::ZERO, &mut out, is_proposal), 0, "they are on their way");
-    assert_eq!(lose(&mut replica, Instant::ZERO, &mut out, is_proposal), 1);
-    assert_eq!(lose(&mut replica, Instant::ZERO, &mut out, is_proposal), 0);
+    assert_eq!(send_status(&mut replica, Instant::ZERO, &mut out, is_proposal), 0, "they are on their way");
+    assert_eq!(lose_connection(&mut replica, Instant::ZERO, &mut out, is_proposal), 1);
+    assert_eq!(lose_connection(&mut replica, Instant::ZERO, &mut out, is_proposal), 0);
     let later = Instant::ZERO.after(replica.repeat_after());
-    assert_eq!(lose(&mut replica, later, &mut out, is_proposal), 1);
+    assert_eq!(lose_connection(&mut replica, later, &mut out, is_proposal), 1);
 }
 
 #[test]

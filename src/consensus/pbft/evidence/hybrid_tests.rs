@@ -1,6 +1,8 @@
-//! Tests that in a post-quantum cluster, a statement with only a valid Ed25519 signature counts for nothing.
+//! Tests that in a post-quantum cluster, PBFT accepts no statement that has only a valid Ed25519 signature.
+//! It also needs the *cosignature*, the post-quantum half of a hybrid signature. The variables `two` and
+//! `three` are the replicas with those ids.
 
-use super::tests::{accusation, said, tell};
+use super::tests::{accusation, deliver_to, sent_messages};
 use super::*;
 use crate::bft::{CertificateChain, EpochCertificate};
 use crate::pbft::{Options, Setup};
@@ -45,13 +47,13 @@ fn checkpoints_and_the_evidence_made_of_them_need_cosignatures() {
         (vote, sign(4, signed_checkpoint(GROUP_ONE, &vote)))
     };
     let (mut two, (vote, signature)) = (replica(2), checkpoint(1));
-    tell(&mut two, 4, Message::Checkpoint { vote, signature: signature.classical, kept: false });
+    deliver_to(&mut two, 4, Message::Checkpoint { vote, signature: signature.classical, kept: false });
     assert!(!two.has_checkpoint_of(NodeId(4), vote.slot));
-    assert!(tell(&mut two, 4, Message::checkpoint(vote, signature, false)).faults.is_empty());
+    assert!(deliver_to(&mut two, 4, Message::checkpoint(vote, signature, false)).faults.is_empty());
     assert!(two.has_checkpoint_of(NodeId(4), vote.slot));
     let (vote, signature) = checkpoint(2);
     let Some(Message::Accuse { proof }) =
-        accusation(&tell(&mut two, 4, Message::checkpoint(vote, signature, false)))
+        accusation(&deliver_to(&mut two, 4, Message::checkpoint(vote, signature, false)))
     else {
         panic!("two checkpoints convict their signer")
     };
@@ -60,6 +62,8 @@ fn checkpoints_and_the_evidence_made_of_them_need_cosignatures() {
     assert!(!three.rules().proves_fault(&Accusation { cosignatures: Vec::new(), ..whole }));
 }
 
+/// An *assignment* is the primary's choice of a value for a slot. Two different ones prove it faulty only if
+/// both have cosignatures.
 #[test]
 fn assignments_prove_a_primary_faulty_only_with_cosignatures() {
     let proposals = |value| {
@@ -88,21 +92,21 @@ fn view_changes_and_new_views_need_cosignatures() {
         replica.leave(Instant::ZERO, View(1), &mut out);
         let of =
             |message: &Message| if let Message::ViewChange(it) = message { Some(it.clone()) } else { None };
-        Change::decode(&said(&out, of)[0].encode()).unwrap()
+        Change::decode(&sent_messages(&out, of)[0].encode()).unwrap()
     };
     let changes = [1, 2, 4].map(change).to_vec();
     let stripped = Change { cosignature: Cosignature::NONE, ..changes[0].clone() };
     let mut three = replica(3);
-    assert_eq!(tell(&mut three, 1, Message::ViewChange(stripped)).faults.len(), 1);
+    assert_eq!(deliver_to(&mut three, 1, Message::ViewChange(stripped)).faults.len(), 1);
 
     let (signature, cosignature) = Default::default();
     let mut new_view = quorate_core::wire::pbft::NewView { view: View(1), changes, signature, cosignature };
     let signed = sign(2, new_view.signed(GROUP_ONE));
     new_view.signature = signed.classical;
-    tell(&mut three, 2, Message::NewView(new_view.clone().into()));
+    deliver_to(&mut three, 2, Message::NewView(new_view.clone().into()));
     assert_eq!(three.view(), View(0));
     new_view.cosignature = signed.cosignature;
-    tell(&mut three, 2, Message::NewView(new_view.into()));
+    deliver_to(&mut three, 2, Message::NewView(new_view.into()));
     assert_eq!((three.view(), three.is_active()), (View(1), true));
 }
 
@@ -131,7 +135,8 @@ fn a_change_of_members_needs_the_cosignatures_of_the_operator_and_of_a_quorum() 
     assert!(chain.follow(&EpochCertificate::decode(certificate.body().bytes()).unwrap()));
 }
 
-/// A backup would find that signature invalid, and distrust a correct primary.
+/// A resent pre-prepare must not carry an Ed25519 signature without its cosignature. A backup would find it
+/// invalid, and distrust a correct primary.
 #[test]
 fn a_repeated_pre_prepare_has_no_lone_ed25519_signature() {
     let (primary, proposal) = (replica(1), quorate_core::wire::pbft::Proposal::default());

@@ -1,4 +1,9 @@
-//! Tests of PBFT's proofs of faults. Each test feeds individual replicas with messages from Byzantine peers.
+//! Tests PBFT's proofs of faults. Each test feeds individual replicas with messages from Byzantine peers. The
+//! variables `one` to `four` are replicas, usually those with these ids, and replica 1 is the first primary.
+//!
+//! An *assignment* is the primary's choice of a value for a slot. `Message::Shown` carries assignments with
+//! the primary's signature, or asks for that signature. An *accusation* carries a proof, and a false one is
+//! reported as `Slanders`. A backup *complains* when it asks for a view change but keeps working in the view.
 
 use super::super::checkpoint::EMPTY;
 use super::*;
@@ -27,8 +32,9 @@ fn replica_with(me: u8, nodes: u8, options: Options) -> Pbft {
     Pbft::new(setup, Instant::ZERO)
 }
 
-/// Delivers a message to a replica, ends its turn (one batch of inputs), and returns its output.
-pub(super) fn tell(replica: &mut Pbft, from: u8, message: Message) -> Outbox {
+/// Delivers a message from the node `from` to a replica, ends its turn (one batch of inputs), and returns its
+/// output.
+pub(super) fn deliver_to(replica: &mut Pbft, from: u8, message: Message) -> Outbox {
     let mut out = Outbox::default();
     out.enter(GROUP_ONE);
     replica.step(Instant::ZERO, Input::Receive { from: NodeId(from), message }, &mut out);
@@ -37,7 +43,7 @@ pub(super) fn tell(replica: &mut Pbft, from: u8, message: Message) -> Outbox {
     out
 }
 /// The sent messages that `of` selects.
-pub(super) fn said<T>(out: &Outbox, of: impl Fn(&Message) -> Option<T>) -> Vec<T> {
+pub(super) fn sent_messages<T>(out: &Outbox, of: impl Fn(&Message) -> Option<T>) -> Vec<T> {
     let message = |send: &crate::Send| match &send.message {
         Any::Pbft(message) => of(message),
         _ => None,
@@ -45,7 +51,7 @@ pub(super) fn said<T>(out: &Outbox, of: impl Fn(&Message) -> Option<T>) -> Vec<T
     out.sends.iter().filter_map(message).collect()
 }
 pub(super) fn accusation(out: &Outbox) -> Option<Message> {
-    said(out, |message| matches!(message, Message::Accuse { .. }).then(|| message.clone())).pop()
+    sent_messages(out, |message| matches!(message, Message::Accuse { .. }).then(|| message.clone())).pop()
 }
 
 /// The first primary's pre-prepare for slot 1. Different timestamps make different values.
@@ -56,30 +62,36 @@ fn pre_prepare(stamp: u64) -> Message {
     let proposals = vec![Proposal { entry, ..Proposal::default() }];
     Message::PrePrepare { view: View(0), proposals, signature }
 }
+/// The checkpoint that `node` signs for a state whose digest is filled with `value`.
 fn checkpoint(node: u8, value: u8) -> Message {
     let slot = Slot(Options::default().checkpoint_every);
     let vote = Vote { slot, digest: Digest([value; 32]) };
     let signature = key(node).sign(&signed_checkpoint(GROUP_ONE, &vote));
     Message::Checkpoint { vote, signature, kept: false }
 }
-fn kinds(replica: &Pbft) -> Vec<(u8, &'static str)> {
+/// The proofs that the replica holds, each as the faulty node and the kind of proof.
+fn proven_faults(replica: &Pbft) -> Vec<(u8, &'static str)> {
     replica.proofs().map(|(node, kind, _)| (node.0, kind)).collect()
 }
 
 #[test]
 fn byzantine_node_detected_by_two_assignments_and_everybody_leaves_its_view() {
     let mut two = replica(2, 4);
-    assert_eq!(accusation(&tell(&mut two, 1, pre_prepare(5))), None);
-    let out = tell(&mut two, 1, pre_prepare(6));
-    assert_eq!(kinds(&two), [(1, "two-proposals")]);
+    assert_eq!(accusation(&deliver_to(&mut two, 1, pre_prepare(5))), None);
+    let out = deliver_to(&mut two, 1, pre_prepare(6));
+    assert_eq!(proven_faults(&two), [(1, "two-proposals")]);
     assert_eq!(out.fault_proofs.len(), 1, "the keeper gets it");
     assert_eq!((two.view(), two.is_active()), (View(1), false));
     let accuse = accusation(&out).expect("the others are told");
     let mut three = replica(3, 4);
-    let out = tell(&mut three, 2, accuse.clone());
-    assert_eq!((kinds(&three), three.view()), (kinds(&two), View(1)), "it has seen neither assignment");
+    let out = deliver_to(&mut three, 2, accuse.clone());
+    assert_eq!(
+        (proven_faults(&three), three.view()),
+        (proven_faults(&two), View(1)),
+        "it has seen neither assignment"
+    );
     assert!(accusation(&out).is_some() && out.faults.is_empty());
-    let out = tell(&mut three, 4, accuse);
+    let out = deliver_to(&mut three, 4, accuse);
     assert!(out.fault_proofs.is_empty() && accusation(&out).is_none(), "once is enough");
 }
 
@@ -94,14 +106,15 @@ fn proofs_are_resent_to_a_peer_that_reconnects() {
         accusation(&out)
     };
     assert_eq!(lost(&mut two), None);
-    tell(&mut two, 1, pre_prepare(5));
-    tell(&mut two, 1, pre_prepare(6));
+    deliver_to(&mut two, 1, pre_prepare(5));
+    deliver_to(&mut two, 1, pre_prepare(6));
     let mut three = replica(3, 4);
-    tell(&mut three, 2, lost(&mut two).expect("it is told"));
-    assert_eq!(kinds(&three), [(1, "two-proposals")]);
+    deliver_to(&mut three, 2, lost(&mut two).expect("it is told"));
+    assert_eq!(proven_faults(&three), [(1, "two-proposals")]);
     assert_eq!(lost(&mut two), None, "not at every loss of a link that comes and goes");
 }
 
+/// Like `pre_prepare`, with the given signature.
 fn signed(stamp: u64, signature: Signature) -> Message {
     match pre_prepare(stamp) {
         Message::PrePrepare { view, proposals, .. } => Message::PrePrepare { view, proposals, signature },
@@ -117,34 +130,38 @@ fn faults(out: Outbox) -> Vec<FaultKind> {
 fn a_primary_with_invalid_signatures_is_detected_although_it_makes_progress() {
     for (signature, is_byzantine) in [(None, false), (Some(Signature([7; 64])), true)] {
         let mut two = replica(2, 4);
-        tell(&mut two, 1, signature.map_or_else(|| pre_prepare(5), |signature| signed(5, signature)));
+        deliver_to(&mut two, 1, signature.map_or_else(|| pre_prepare(5), |signature| signed(5, signature)));
         let (now, mut out) = (two.deadline().expect("it says where it stands"), Outbox::default());
         out.enter(GROUP_ONE);
         two.step(now, Input::Timeout, &mut out);
-        let complains = said(&out, |message| match message {
+        let complains = sent_messages(&out, |message| match message {
             Message::Status(Status { complains, .. }) => Some(*complains),
             _ => None,
         });
         assert_eq!((complains, two.view()), (vec![is_byzantine; 3], View(0)));
         assert_eq!(faults(out), if is_byzantine { vec![FaultKind::BadSignature] } else { Vec::new() });
         let status = Message::Status(Status { complains: true, ..Status::at(View(0), Slot::ZERO) });
-        tell(&mut two, 3, status);
+        deliver_to(&mut two, 3, status);
         assert_eq!(two.view(), View(u64::from(is_byzantine)));
-        assert_eq!(kinds(&two), [], "nobody else could be convinced");
+        assert_eq!(proven_faults(&two), [], "nobody else could be convinced");
     }
 }
 
 #[test]
 fn equivocation_with_invalid_signatures_is_detected_but_yields_no_proof() {
     let mut two = replica(2, 4);
-    assert_eq!(faults(tell(&mut two, 1, signed(5, Signature::NONE))), [FaultKind::BadSignature]);
-    let out = tell(&mut two, 1, signed(5, Signature([7; 64])));
-    assert_eq!(said(&out, |m| matches!(m, Message::Prepare { .. }).then_some(())).len(), 1, "it is followed");
+    assert_eq!(faults(deliver_to(&mut two, 1, signed(5, Signature::NONE))), [FaultKind::BadSignature]);
+    let out = deliver_to(&mut two, 1, signed(5, Signature([7; 64])));
+    assert_eq!(
+        sent_messages(&out, |m| matches!(m, Message::Prepare { .. }).then_some(())).len(),
+        1,
+        "it is followed"
+    );
     assert_eq!(faults(out), []);
     let (view, slot) = (View(0), Slot(1));
-    let second = faults(tell(&mut two, 1, pre_prepare(6)));
+    let second = faults(deliver_to(&mut two, 1, pre_prepare(6)));
     assert_eq!(second, [FaultKind::Equivocates { view, slot }, FaultKind::BadSignature]);
-    assert_eq!(kinds(&two), []);
+    assert_eq!(proven_faults(&two), []);
 }
 
 #[test]
@@ -152,20 +169,26 @@ fn equivocating_primary_that_splits_the_group_is_proven_faulty_by_its_signatures
     let (mut two, mut three) = (replica(2, 4), replica(3, 4));
     let prepare = |out: &Outbox| {
         let of = |message: &Message| matches!(message, Message::Prepare { .. }).then(|| message.clone());
-        said(out, of).pop().expect("it prepares")
+        sent_messages(out, of).pop().expect("it prepares")
     };
-    let said_by_two = prepare(&tell(&mut two, 1, pre_prepare(5)));
-    tell(&mut three, 1, pre_prepare(6));
-    let out = tell(&mut three, 2, said_by_two.clone());
-    let shown = said(&out, |m| matches!(m, Message::Shown { .. }).then(|| m.clone()));
-    assert_eq!((shown.len(), kinds(&three).len()), (1, 0), "a prepare is not signed: it convicts nobody");
-    let again = tell(&mut three, 2, said_by_two);
-    assert!(said(&again, |m| matches!(m, Message::Shown { .. }).then_some(())).is_empty());
-    tell(&mut two, 3, shown[0].clone());
-    assert_eq!(kinds(&two), [(1, "two-proposals")]);
+    let prepare_of_two = prepare(&deliver_to(&mut two, 1, pre_prepare(5)));
+    deliver_to(&mut three, 1, pre_prepare(6));
+    let out = deliver_to(&mut three, 2, prepare_of_two.clone());
+    let shown = sent_messages(&out, |m| matches!(m, Message::Shown { .. }).then(|| m.clone()));
+    assert_eq!(
+        (shown.len(), proven_faults(&three).len()),
+        (1, 0),
+        "a prepare is not signed: it convicts nobody"
+    );
+    let again = deliver_to(&mut three, 2, prepare_of_two);
+    assert!(sent_messages(&again, |m| matches!(m, Message::Shown { .. }).then_some(())).is_empty());
+    deliver_to(&mut two, 3, shown[0].clone());
+    assert_eq!(proven_faults(&two), [(1, "two-proposals")]);
     assert_eq!(two.view(), View(1));
 }
 
+/// The false accusations have a forged signature, the wrong accused, and two equal assignments. After one of
+/// them, the replica ignores even a true accusation from that sender, but accepts it from another.
 #[test]
 fn a_false_accusation_proves_nothing_and_is_verified_once() {
     let mut two = replica(2, 4);
@@ -189,16 +212,16 @@ fn a_false_accusation_proves_nothing_and_is_verified_once() {
         accuse(1, proposals(5), proposals(5)),
     ] {
         let mut one = replica(2, 4);
-        let out = tell(&mut one, 4, slander.clone());
+        let out = deliver_to(&mut one, 4, slander.clone());
         assert_eq!((out.faults[0].peer, &out.faults[0].kind), (NodeId(4), &FaultKind::Slanders));
-        assert_eq!((kinds(&one).len(), one.view()), (0, View(0)));
-        tell(&mut two, 4, slander);
+        assert_eq!((proven_faults(&one).len(), one.view()), (0, View(0)));
+        deliver_to(&mut two, 4, slander);
     }
     let true_one = accuse(1, proposals(5), proposals(6));
-    tell(&mut two, 4, true_one.clone());
-    assert_eq!(kinds(&two), [], "who slandered once is not heard again");
-    tell(&mut two, 3, true_one);
-    assert_eq!(kinds(&two), [(1, "two-proposals")]);
+    deliver_to(&mut two, 4, true_one.clone());
+    assert_eq!(proven_faults(&two), [], "who slandered once is not heard again");
+    deliver_to(&mut two, 3, true_one);
+    assert_eq!(proven_faults(&two), [(1, "two-proposals")]);
 }
 
 /// Keyrings hold the keys of native clients and of the operator too.
@@ -219,8 +242,8 @@ fn signatures_of_clients_prove_no_fault_of_a_client_or_member() {
         one.keys = Keyring::new(key(1), known.clone());
         let accusation =
             Accusation { group: GROUP_ONE, accused: NodeId(accused), proof, cosignatures: Vec::new() };
-        let out = tell(&mut one, 4, Message::Accuse { proof: Body::new(accusation.encode()) });
-        assert_eq!((kinds(&one), faults(out)), (vec![], vec![FaultKind::Slanders]));
+        let out = deliver_to(&mut one, 4, Message::Accuse { proof: Body::new(accusation.encode()) });
+        assert_eq!((proven_faults(&one), faults(out)), (vec![], vec![FaultKind::Slanders]));
     }
 }
 
@@ -229,20 +252,22 @@ fn a_false_checkpoint_is_proven_by_a_quorum_in_any_order_of_arrival() {
     for order in [[7, 2, 3, 4, 5, 6], [2, 3, 4, 5, 6, 7]] {
         let mut one = replica(1, 7);
         for node in order {
-            assert_eq!(kinds(&one).len(), 0);
-            tell(&mut one, node, checkpoint(node, if node == 7 { 9 } else { 1 }));
+            assert_eq!(proven_faults(&one).len(), 0);
+            deliver_to(&mut one, node, checkpoint(node, if node == 7 { 9 } else { 1 }));
         }
-        assert_eq!(kinds(&one), [(7, "wrong-checkpoint")]);
+        assert_eq!(proven_faults(&one), [(7, "wrong-checkpoint")]);
     }
     let mut one = replica(1, 7);
-    tell(&mut one, 7, checkpoint(7, 1));
-    tell(&mut one, 7, checkpoint(7, 2));
-    assert_eq!(kinds(&one), [(7, "two-checkpoints")]);
+    deliver_to(&mut one, 7, checkpoint(7, 1));
+    deliver_to(&mut one, 7, checkpoint(7, 2));
+    assert_eq!(proven_faults(&one), [(7, "two-checkpoints")]);
     let Message::Checkpoint { vote, .. } = checkpoint(6, 1) else { unreachable!("it is one") };
-    tell(&mut one, 6, Message::Checkpoint { vote, signature: Signature::NONE, kept: false });
+    deliver_to(&mut one, 6, Message::Checkpoint { vote, signature: Signature::NONE, kept: false });
     assert!(!one.has_checkpoint_of(NodeId(6), vote.slot) && one.has_checkpoint_of(NodeId(7), vote.slot));
 }
 
+/// Replica 2 signs a new-view without any view-changes. That moves nobody to view 1, and a later view change
+/// skips that view, whose primary is proven faulty.
 #[test]
 fn an_unjustified_new_view_proves_its_primary_faulty() {
     let mut one = replica(1, 4);
@@ -253,15 +278,15 @@ fn an_unjustified_new_view_proves_its_primary_faulty() {
         cosignature: Default::default(),
     };
     new_view.signature = key(2).sign(&new_view.signed(GROUP_ONE));
-    tell(&mut one, 3, Message::NewView(new_view.into()));
-    assert_eq!(kinds(&one), [(2, "bad-new-view")]);
+    deliver_to(&mut one, 3, Message::NewView(new_view.into()));
+    assert_eq!(proven_faults(&one), [(2, "bad-new-view")]);
     assert_eq!(one.view(), View(0), "one liar's word moves nobody");
     one.leave(Instant::ZERO, View(1), &mut Outbox::default());
     assert_eq!(one.view(), View(2), "the view of a convict is no view to wait for");
 }
 
 /// A new-view for view 1 with the view-changes of these nodes.
-fn begun_by(nodes: [u8; 3]) -> NewView {
+fn new_view_from(nodes: [u8; 3]) -> NewView {
     let change = |node| {
         let (view, stable, checkpoints) = (View(1), Slot::ZERO, vec![EMPTY]);
         let (prepared, accepted, signature) = Default::default();
@@ -289,13 +314,13 @@ fn begun_by(nodes: [u8; 3]) -> NewView {
 #[test]
 fn two_new_views_for_one_view_prove_the_primary_faulty() {
     let mut one = replica(1, 4);
-    tell(&mut one, 2, Message::NewView(begun_by([1, 2, 3]).into()));
-    assert_eq!((one.view(), kinds(&one).len()), (View(1), 0));
-    let out = tell(&mut one, 3, Message::NewView(begun_by([1, 2, 4]).into()));
-    assert_eq!((kinds(&one), one.view()), (vec![(2, "two-new-views")], View(2)));
+    deliver_to(&mut one, 2, Message::NewView(new_view_from([1, 2, 3]).into()));
+    assert_eq!((one.view(), proven_faults(&one).len()), (View(1), 0));
+    let out = deliver_to(&mut one, 3, Message::NewView(new_view_from([1, 2, 4]).into()));
+    assert_eq!((proven_faults(&one), one.view()), (vec![(2, "two-new-views")], View(2)));
     let mut three = replica(3, 4);
-    tell(&mut three, 1, accusation(&out).expect("the others are told"));
-    assert_eq!(kinds(&three), kinds(&one));
+    deliver_to(&mut three, 1, accusation(&out).expect("the others are told"));
+    assert_eq!(proven_faults(&three), proven_faults(&one));
 }
 
 #[test]
@@ -305,9 +330,9 @@ fn two_different_epoch_votes_prove_their_signer_faulty() {
         let (vote, members) = (Vote { slot: Slot(8), digest: Digest([1; 32]) }, Digest([value; 32]));
         let statement = EpochVote { epoch: 1, vote, members, signature: Signature::NONE };
         let signature = key(4).sign(&statement.signed(GROUP_ONE));
-        tell(&mut one, 4, Message::EpochVote(EpochVote { signature, ..statement }));
+        deliver_to(&mut one, 4, Message::EpochVote(EpochVote { signature, ..statement }));
     }
-    assert_eq!(kinds(&one), [(4, "two-successions")]);
+    assert_eq!(proven_faults(&one), [(4, "two-successions")]);
 }
 
 /// Under this epoch's members and keys, a correct new-view from another epoch may look invalid, and so may a
@@ -317,7 +342,7 @@ fn only_contradictions_count_as_proof_from_another_epoch_and_are_verified_once()
     let mut one = replica(1, 4);
     let accuse = |one: &mut Pbft, proof| {
         let accusation = Accusation { group: GROUP_ONE, accused: NodeId(2), proof, cosignatures: Vec::new() };
-        tell(one, 3, Message::Accuse { proof: Body::new(accusation.encode()) }).faults.len()
+        deliver_to(one, 3, Message::Accuse { proof: Body::new(accusation.encode()) }).faults.len()
     };
     let view = View::first_of(1);
     let mut new_view =
@@ -329,30 +354,34 @@ fn only_contradictions_count_as_proof_from_another_epoch_and_are_verified_once()
         SignedProposals { view, votes, signature, cosignature: Default::default() }
     };
     assert_eq!(accuse(&mut one, Proof::NewView(Box::new(new_view))), 0);
-    assert!(kinds(&one).is_empty() && one.evidence.from_other_epochs.is_empty(), "nobody has looked");
+    assert!(proven_faults(&one).is_empty() && one.evidence.from_other_epochs.is_empty(), "nobody has looked");
     let mut other = replica(1, 4);
     assert_eq!(accuse(&mut other, Proof::Proposals(proposals(1, 2), proposals(2, 2))), 0);
-    assert_eq!(kinds(&other), [(2, "two-proposals")]);
+    assert_eq!(proven_faults(&other), [(2, "two-proposals")]);
     assert_eq!(accuse(&mut one, Proof::Proposals(proposals(1, 7), proposals(2, 7))), 0, "an earlier key's");
     assert_eq!(accuse(&mut one, Proof::Proposals(proposals(1, 2), proposals(2, 2))), 0);
-    assert_eq!(kinds(&one), [], "not again in this epoch");
+    assert_eq!(proven_faults(&one), [], "not again in this epoch");
     one.evidence.forgive(NodeSet::default());
     assert_eq!(accuse(&mut one, Proof::Proposals(proposals(1, 2), proposals(2, 2))), 0);
-    assert_eq!(kinds(&one), kinds(&other));
+    assert_eq!(proven_faults(&one), proven_faults(&other));
 }
 
 #[test]
 fn views_of_a_faulty_replica_are_skipped_even_after_a_restart() {
     let mut one = replica(1, 7);
     for value in [1, 2] {
-        tell(&mut one, 2, checkpoint(2, value));
+        deliver_to(&mut one, 2, checkpoint(2, value));
     }
-    assert_eq!((kinds(&one), one.view()), (vec![(2, "two-checkpoints")], View(0)), "it is not primary now");
+    assert_eq!(
+        (proven_faults(&one), one.view()),
+        (vec![(2, "two-checkpoints")], View(0)),
+        "it is not primary now"
+    );
     let proofs: Vec<Body> = one.proofs().map(|(.., body)| body.clone()).collect();
     let mut again = replica(1, 7);
     proofs.iter().for_each(|proof| again.recall(proof));
     again.recall(&Body::new(bytes::Bytes::from_static(b"rotten")));
-    assert_eq!(kinds(&again), kinds(&one));
+    assert_eq!(proven_faults(&again), proven_faults(&one));
     for mut replica in [one, again] {
         let mut out = Outbox::default();
         replica.leave(Instant::ZERO, View(1), &mut out);
@@ -365,10 +394,10 @@ fn no_view_is_skipped_if_more_than_f_replicas_are_proven_faulty() {
     let mut one = replica(1, 4);
     for node in [2, 3] {
         for value in [1, 2] {
-            tell(&mut one, node, checkpoint(node, value));
+            deliver_to(&mut one, node, checkpoint(node, value));
         }
     }
-    assert_eq!(kinds(&one).len(), 2);
+    assert_eq!(proven_faults(&one).len(), 2);
     let mut out = Outbox::default();
     one.leave(Instant::ZERO, View(1), &mut out);
     assert_eq!(one.view(), View(1));
@@ -377,7 +406,7 @@ fn no_view_is_skipped_if_more_than_f_replicas_are_proven_faulty() {
 const SIGN_PAUSE: Duration = Duration::from_millis(10);
 
 /// Replica `me` of four, in a group whose primary signs its assignments after sending them.
-fn later(me: u8) -> Pbft {
+fn late_signing_replica(me: u8) -> Pbft {
     replica_with(me, 4, Options { sign_pause: SIGN_PAUSE, ..Options::default() })
 }
 /// Lets a replica do the work that is due at `now`.
@@ -398,7 +427,7 @@ fn unsigned(stamp: u64) -> Message {
     signed(stamp, Signature::NONE)
 }
 fn shown(out: &Outbox) -> Vec<Message> {
-    said(out, |message| matches!(message, Message::Shown { .. }).then(|| message.clone()))
+    sent_messages(out, |message| matches!(message, Message::Shown { .. }).then(|| message.clone()))
 }
 /// The first primary's delayed signature on its assignment of slot 1.
 fn signed_later(stamp: u64) -> Message {
@@ -413,7 +442,7 @@ fn signed_later(stamp: u64) -> Message {
 
 #[test]
 fn a_primary_signs_many_assignments_at_once_and_again_on_request() {
-    let (mut one, mut two) = (later(1), later(2));
+    let (mut one, mut two) = (late_signing_replica(1), late_signing_replica(2));
     let assign = |one: &mut Pbft, now| {
         let mut out = Outbox::default();
         out.enter(GROUP_ONE);
@@ -424,27 +453,28 @@ fn a_primary_signs_many_assignments_at_once_and_again_on_request() {
     let mut pre_prepares = Vec::new();
     for ms in [0, 3, 9] {
         let out = assign(&mut one, Instant(ms * 1_000_000));
-        pre_prepares.extend(said(&out, |m| matches!(m, Message::PrePrepare { .. }).then(|| m.clone())));
+        pre_prepares
+            .extend(sent_messages(&out, |m| matches!(m, Message::PrePrepare { .. }).then(|| m.clone())));
         assert!(shown(&out).is_empty());
     }
     assert_eq!(pre_prepares.len(), 3);
-    pre_prepares.into_iter().for_each(|message| assert!(tell(&mut two, 1, message).faults.is_empty()));
+    pre_prepares.into_iter().for_each(|message| assert!(deliver_to(&mut two, 1, message).faults.is_empty()));
     let at_once = shown(&at(&mut one, Instant::ZERO.after(SIGN_PAUSE)));
     assert_eq!(at_once.len(), 1);
     // The signatures are lost in transit.
     let asks = (0..3).find_map(|_| shown(&fire_status_timer(&mut two)).pop()).expect("it asks");
-    let again = shown(&tell(&mut one, 2, asks.clone()));
+    let again = shown(&deliver_to(&mut one, 2, asks.clone()));
     assert_eq!(again, at_once);
-    assert!(shown(&tell(&mut one, 2, asks)).is_empty(), "each answer costs a signature");
-    tell(&mut two, 1, again[0].clone());
+    assert!(shown(&deliver_to(&mut one, 2, asks)).is_empty(), "each answer costs a signature");
+    deliver_to(&mut two, 1, again[0].clone());
     assert!(two.slots.iter().all(|(_, place)| !place.said.is_empty()) && two.slots.count() == 3);
     assert!(shown(&fire_status_timer(&mut two)).is_empty() && !two.complains());
 }
 
 #[test]
 fn backups_complain_in_this_view_about_a_primary_that_withholds_signatures() {
-    let mut two = later(2);
-    tell(&mut two, 1, unsigned(5));
+    let mut two = late_signing_replica(2);
+    deliver_to(&mut two, 1, unsigned(5));
     let mut asked = 0;
     while !two.complains() {
         asked += shown(&fire_status_timer(&mut two)).len();
@@ -454,49 +484,49 @@ fn backups_complain_in_this_view_about_a_primary_that_withholds_signatures() {
         );
     }
     assert!(2 <= asked, "{asked}");
-    tell(&mut two, 1, signed_later(5));
+    deliver_to(&mut two, 1, signed_later(5));
     fire_status_timer(&mut two);
     assert!(!two.complains(), "it was slow");
 }
 
 #[test]
 fn a_primary_that_equivocates_before_signing_is_distrusted_or_proven_faulty() {
-    let mut two = later(2);
-    tell(&mut two, 1, unsigned(5));
+    let mut two = late_signing_replica(2);
+    deliver_to(&mut two, 1, unsigned(5));
     let (view, slot) = (View(0), Slot(1));
-    let second = faults(tell(&mut two, 1, unsigned(6)));
+    let second = faults(deliver_to(&mut two, 1, unsigned(6)));
     assert_eq!(second, [FaultKind::Equivocates { view, slot }, FaultKind::BadSignature]);
-    assert!(two.complains() && kinds(&two).is_empty());
+    assert!(two.complains() && proven_faults(&two).is_empty());
     // The primary signs both values, for one backup, or for two that then compare them.
-    tell(&mut two, 1, signed_later(5));
-    tell(&mut two, 1, signed_later(6));
-    assert_eq!(kinds(&two), [(1, "two-proposals")]);
-    let (mut two, mut three) = (later(2), later(3));
+    deliver_to(&mut two, 1, signed_later(5));
+    deliver_to(&mut two, 1, signed_later(6));
+    assert_eq!(proven_faults(&two), [(1, "two-proposals")]);
+    let (mut two, mut three) = (late_signing_replica(2), late_signing_replica(3));
     let of_prepare = |m: &Message| matches!(m, Message::Prepare { .. }).then(|| m.clone());
-    let said_by_two = said(&tell(&mut two, 1, unsigned(5)), of_prepare).remove(0);
-    tell(&mut three, 1, unsigned(6));
-    assert!(shown(&tell(&mut three, 2, said_by_two)).is_empty(), "there is nothing to show yet");
-    tell(&mut two, 1, signed_later(5));
-    let shown = shown(&tell(&mut three, 1, signed_later(6))).remove(0);
-    tell(&mut two, 3, shown);
-    assert_eq!(kinds(&two), [(1, "two-proposals")]);
+    let prepare_of_two = sent_messages(&deliver_to(&mut two, 1, unsigned(5)), of_prepare).remove(0);
+    deliver_to(&mut three, 1, unsigned(6));
+    assert!(shown(&deliver_to(&mut three, 2, prepare_of_two)).is_empty(), "there is nothing to show yet");
+    deliver_to(&mut two, 1, signed_later(5));
+    let shown = shown(&deliver_to(&mut three, 1, signed_later(6))).remove(0);
+    deliver_to(&mut two, 3, shown);
+    assert_eq!(proven_faults(&two), [(1, "two-proposals")]);
 }
 
 #[test]
 fn a_backup_that_got_a_different_value_distrusts_the_primary_without_a_signature() {
-    let mut four = later(4);
-    tell(&mut four, 1, unsigned(6));
+    let mut four = late_signing_replica(4);
+    deliver_to(&mut four, 1, unsigned(6));
     let Message::PrePrepare { view, proposals, .. } = unsigned(5) else { unreachable!() };
     let slot = Slot(1);
     let prepare = Message::Prepare { view, votes: vec![Vote { slot, digest: digest(&proposals[0].entry) }] };
-    assert_eq!(faults(tell(&mut four, 2, prepare.clone())), []);
+    assert_eq!(faults(deliver_to(&mut four, 2, prepare.clone())), []);
     assert!(!four.complains(), "one may lie");
-    assert_eq!(faults(tell(&mut four, 3, prepare)), [FaultKind::Equivocates { view, slot }]);
+    assert_eq!(faults(deliver_to(&mut four, 3, prepare)), [FaultKind::Equivocates { view, slot }]);
     assert!(four.complains());
     // Here the backup learns of the other value only when it is decided.
-    let mut four = later(4);
-    tell(&mut four, 1, unsigned(6));
+    let mut four = late_signing_replica(4);
+    deliver_to(&mut four, 1, unsigned(6));
     let commit = Message::Commit { view, votes: vec![Vote { slot, digest: digest(&proposals[0].entry) }] };
-    let heard = [1, 2, 3].map(|node| faults(tell(&mut four, node, commit.clone())).len());
+    let heard = [1, 2, 3].map(|node| faults(deliver_to(&mut four, node, commit.clone())).len());
     assert_eq!((heard, four.complains()), ([0, 0, 1], true));
 }

@@ -1,4 +1,5 @@
-//! Tests of what a PBFT replica must remember across a restart, driven record by record.
+//! Tests what a PBFT replica must remember across a restart, by replaying log records into a new replica.
+//! `Pbft::settle` ends a turn of inputs, and emits the output that has accumulated.
 
 use super::*;
 use crate::{Fetch, Fetched, Input, Protocol};
@@ -65,8 +66,9 @@ fn new_view(view: View, collected: u8) -> Message {
     Message::NewView(new_view.into())
 }
 
-/// Otherwise the replica would not report the values that it accepted above the lower window. They may have
-/// been decided on the fast path (`fast`).
+/// View 1 raises the low watermark to slot 4, and view 2 alone would not. The restart must keep it. Otherwise
+/// the replica would not report the values that it accepted above the lower window, which may have been
+/// decided on the fast path (`fast`).
 #[test]
 fn a_restart_keeps_the_watermark_that_an_earlier_view_has_raised() {
     let (mut replica, mut out) = (Pbft::new(setup(), Instant::ZERO), Outbox::default());
@@ -107,7 +109,8 @@ fn stored(slot: u64, held: &Arc<AtomicUsize>) -> Entry {
     Entry { slot, stamp, kind, origin, sequence, min_pending: sequence, body, ..Entry::default() }
 }
 
-/// Snapshots are triggered by the number of slots, however large the values are.
+/// Snapshots are triggered by the number of slots, however large the values are. So the log after a snapshot
+/// may not fit into memory.
 #[test]
 fn recovery_keeps_only_part_of_a_long_log_in_memory() {
     const SLOTS: u64 = 300;
@@ -161,6 +164,8 @@ fn recovery_keeps_only_part_of_a_long_log_in_memory() {
     }
 }
 
+/// The batches of one submitter (origin) are ordered as 3, 1, 2. Batch 3 had no effect, because 1 and 2 were
+/// missing. After a restart the replica must accept it again as new, but not batch 2.
 #[test]
 fn a_batch_that_was_ordered_after_a_gap_is_taken_again_whichever_snapshot_a_restart_begins_with() {
     let origin = Origin { node: NodeId(2), lane: 0, boot: 1 };

@@ -1,17 +1,21 @@
-//! Tests that a Raft leader defers large entries to the followers that its quorum does not need.
+//! Tests that a Raft leader delays sending large entries to a *spare* follower, one that its quorum does not
+//! need, and later sends them together.
+//!
+//! The `TestBed` is the leader `A`, and the test plays the followers `B` and `C`. `durable` completes the
+//! leader's log writes, and `time_out` fires its next timer.
 
 use super::*;
 
 /// A leader of three whose followers have caught up. With 32 bytes per append, the 8 bytes of a test's batch are large.
-fn loaded() -> Bed {
-    let mut bed = Bed::leader(Options { append_bytes_max: 32, ..Options::default() });
+fn loaded() -> TestBed {
+    let mut bed = TestBed::leader(Options { append_bytes_max: 32, ..Options::default() });
     [B, C].into_iter().for_each(|follower| bed.acknowledge(follower, 1, 0));
     bed.clear();
     bed
 }
 
 /// The slots in each append to `follower` since the last call.
-fn appends(bed: &mut Bed, follower: NodeId) -> Vec<Vec<u64>> {
+fn appends(bed: &mut TestBed, follower: NodeId) -> Vec<Vec<u64>> {
     let sent = bed.sent().into_iter().filter(|(_, to, _)| *to == follower);
     sent.map(|(_, _, message)| entries_of(&message)).filter(|slots| !slots.is_empty()).collect()
 }

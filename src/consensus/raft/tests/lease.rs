@@ -1,4 +1,6 @@
-//! Tests of a Raft follower's lease promise, on a single core.
+//! Tests a Raft follower's lease promise: for a stated time it votes for no other candidate, so that the
+//! leader can serve reads locally. The `TestBed` is the follower, and the test plays the leader `B` and the
+//! candidate `C`.
 
 use super::*;
 use crate::{LeaseCounts, ProtocolExt, ReadClock};
@@ -6,7 +8,7 @@ use quorate_core::wire::raft::Signal;
 
 #[test]
 fn a_promise_counts_from_a_clock_that_was_read_after_the_request() {
-    let (mut bed, duration) = (Bed::follower(), Options::default().election_min);
+    let (mut bed, duration) = (TestBed::follower(), Options::default().election_min);
     bed.raft.allow_leases(bed.now);
     // The process pauses between the start of its turn and the arrival of the request.
     let (turn, asked) = (bed.now, bed.now.after(duration));
@@ -20,7 +22,7 @@ fn a_promise_counts_from_a_clock_that_was_read_after_the_request() {
     for (elapsed, vote) in [(duration / 2, None), (duration, Some(C))] {
         bed.now = asked.after(elapsed);
         let (term, last_slot, last_term) = (Term(2), Slot(1), Term(1));
-        bed.hear(C, Message::Vote { term, last_slot, last_term, pre: false, transfer: false });
+        bed.receive(C, Message::Vote { term, last_slot, last_term, pre: false, transfer: false });
         assert_eq!(bed.raft.vote(), vote);
     }
 }

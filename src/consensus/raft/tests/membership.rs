@@ -1,4 +1,9 @@
-//! Tests of Raft membership changes on a single core: refusals, recovery, joining and eligibility.
+//! Tests Raft membership changes on a single core: refusals, recovery, joining and eligibility for
+//! leadership.
+//!
+//! The `TestBed` is node `A`, and the test plays its peers. `durable` completes its log writes, and
+//! `time_out` fires its next timer. A *configuration* is a log entry with a membership. A *generation* counts
+//! the earlier holders of a node's position. A *marker* is the snapshot without content that a witness gets.
 
 use super::*;
 use crate::ReconfigError;
@@ -11,6 +16,7 @@ const D: NodeId = NodeId(4);
 fn initial() -> Membership {
     Membership { members: [A, B, C].map(Member::bare).into(), ..Membership::default() }
 }
+/// The membership that follows `now` on the way to its edited form. It is a joint one if the voters change.
 fn changed(now: &Membership, edit: impl FnOnce(&mut Membership)) -> Membership {
     let mut target = now.clone();
     edit(&mut target);
@@ -27,10 +33,12 @@ fn configuration(term: u64, slot: u64, next: &Membership) -> Entry {
     let Batch { origin, body, .. } = request(next);
     Entry { origin, body, kind: EntryKind::Batch, ..entry(term, slot) }
 }
+/// An append whose preceding entry has the (slot, term) `prev`.
 fn append(term: u64, prev: (u64, u64), commit: u64, entries: Vec<Entry>) -> Message {
     let (prev_slot, prev_term) = (Slot(prev.0), Term(prev.1));
     Message::Append { term: Term(term), prev_slot, prev_term, commit: Slot(commit), entries, round: 0 }
 }
+/// The epochs of the committed and of the pending membership.
 fn epochs(raft: &Raft) -> [Option<u64>; 2] {
     [raft.membership(), raft.pending_membership()].map(|it| it.map(|(_, membership)| membership.epoch))
 }
@@ -43,15 +51,15 @@ fn recovered(records: &[Record], snapshot: Mark, base: Base) -> Raft {
 
 #[test]
 fn an_invalid_change_is_refused_with_its_reason() {
-    let mut bed = Bed::leader(Options::default());
+    let mut bed = TestBed::leader(Options::default());
     let first = changed(&initial(), |m| add_learner(m, D, 0));
     assert_eq!(
-        Bed::follower().raft.validate_reconfig(&request(&first)),
+        TestBed::follower().raft.validate_reconfig(&request(&first)),
         Err(ReconfigError::NotLeader { leader: None })
     );
     assert_eq!(bed.raft.validate_reconfig(&request(&first)), Err(ReconfigError::LeaderChanging));
     bed.acknowledge(B, 1, 0);
-    let refusal = |bed: &Bed, now: &Membership, edit: &dyn Fn(&mut Membership)| {
+    let refusal = |bed: &TestBed, now: &Membership, edit: &dyn Fn(&mut Membership)| {
         bed.raft.validate_reconfig(&request(&changed(now, edit))).unwrap_err()
     };
     let at_once = |m: &mut Membership| m.admit(MemberId::new(4).unwrap(), Member::bare(D));
@@ -80,12 +88,12 @@ fn an_invalid_change_is_refused_with_its_reason() {
 fn a_configuration_is_used_from_its_append_and_leaves_with_its_entry() {
     let first = changed(&initial(), |m| add_learner(m, D, 0));
     let joint = changed(&first, |m| m.retire(B));
-    let mut bed = Bed::follower();
-    bed.hear(B, append(1, (0, 0), 0, vec![configuration(1, 1, &first), configuration(1, 2, &joint)]));
+    let mut bed = TestBed::follower();
+    bed.receive(B, append(1, (0, 0), 0, vec![configuration(1, 1, &first), configuration(1, 2, &joint)]));
     assert_eq!(epochs(&bed.raft), [Some(1), Some(2)], "the second proves that the first is committed");
     assert!(!bed.raft.is_quorum([A, B].into_iter().collect()));
     assert_eq!(epochs(&recovered(&bed.out.records, Mark::ZERO, Base::default())), [Some(1), Some(2)]);
-    bed.hear(C, append(2, (1, 1), 0, vec![entry(2, 2)]));
+    bed.receive(C, append(2, (1, 1), 0, vec![entry(2, 2)]));
     assert!(bed.raft.is_quorum([A, B].into_iter().collect()));
     assert_eq!(epochs(&recovered(&bed.out.records, Mark::ZERO, Base::default())), [Some(1), None]);
     let snapshot = Mark { slot: Slot(9), term: Term(3), stamp: Stamp(9) };
@@ -93,28 +101,30 @@ fn a_configuration_is_used_from_its_append_and_leaves_with_its_entry() {
     assert_eq!(epochs(&recovered(&bed.out.records, snapshot, base)), [Some(3), None]);
 }
 
+/// The core is a new node (generation 1) at the position of the removed node `A`. It ignores appends until
+/// the leader welcomes it, and grants no vote until its log has the membership that adds it.
 #[test]
 fn a_returning_position_is_not_taken_for_its_predecessor() {
     let joint = changed(&initial(), |m| m.retire(A));
     let again = changed(&joint.target(), |m| add_learner(m, A, 1));
-    let mut bed = Bed::follower();
+    let mut bed = TestBed::follower();
     bed.raft = recovered(&[], Mark::ZERO, Base { generation: 1, ..Base::default() });
-    let grants = |bed: &mut Bed, term| {
+    let grants = |bed: &mut TestBed, term| {
         let (term, last_slot, last_term) = (Term(term), Slot(9), Term(5));
-        bed.hear(C, Message::Vote { term, last_slot, last_term, pre: false, transfer: true });
+        bed.receive(C, Message::Vote { term, last_slot, last_term, pre: false, transfer: true });
         bed.raft.vote() == Some(C)
     };
-    bed.hear(C, append(1, (0, 0), 0, vec![entry(1, 1)]));
+    bed.receive(C, append(1, (0, 0), 0, vec![entry(1, 1)]));
     assert!(
         bed.sent().is_empty() && bed.raft.last() == Slot::ZERO,
         "a deposed leader would count its answer"
     );
-    bed.hear(B, Message::Signal { term: Term(2), signal: Signal::Welcome { generation: 1 } });
-    bed.hear(B, append(2, (0, 0), 0, vec![configuration(2, 1, &joint)]));
+    bed.receive(B, Message::Signal { term: Term(2), signal: Signal::Welcome { generation: 1 } });
+    bed.receive(B, append(2, (0, 0), 0, vec![configuration(2, 1, &joint)]));
     bed.time_out();
     assert_eq!(bed.raft.role(), Role::Follower);
     assert!(!grants(&mut bed, 3));
-    bed.hear(
+    bed.receive(
         B,
         append(4, (1, 2), 3, vec![configuration(2, 2, &joint.target()), configuration(2, 3, &again)]),
     );
@@ -123,7 +133,7 @@ fn a_returning_position_is_not_taken_for_its_predecessor() {
 
 #[test]
 fn an_ineligible_leader_asks_each_member_once_and_then_serves() {
-    let mut bed = Bed::leader(Options { check_quorum: false, ..Options::default() });
+    let mut bed = TestBed::leader(Options { check_quorum: false, ..Options::default() });
     bed.raft.set_eligible(false);
     let mut asked = Vec::new();
     for _ in 0..4 {
@@ -137,24 +147,24 @@ fn an_ineligible_leader_asks_each_member_once_and_then_serves() {
     assert_eq!(asked, [B, C]);
     bed.propose(1);
     assert_eq!(bed.raft.last(), Slot(2));
-    let mut bed = Bed::follower();
+    let mut bed = TestBed::follower();
     bed.raft.set_eligible(false);
     bed.append(1, (0, 0), 0, &[1]);
-    bed.hear(B, Message::TimeoutNow { term: Term(1) });
+    bed.receive(B, Message::TimeoutNow { term: Term(1) });
     assert_eq!(bed.raft.role(), Role::Follower);
     bed.time_out();
     assert_eq!(bed.raft.role(), Role::PreCandidate, "it may be the only one that can win");
 }
 
 /// D is to replace B beside the witness C, and lacks the committed slot 4. A and B hold slot 5 too.
-fn replacement_beside_a_witness() -> Bed {
+fn replacement_beside_a_witness() -> TestBed {
     let mut now = changed(&initial(), |m| add_learner(m, D, 0));
     now.witnesses.insert(C);
-    let mut bed = Bed::follower();
-    bed.hear(B, append(2, (0, 0), 2, vec![entry(2, 1), configuration(2, 2, &now)]));
-    bed.hear(B, Message::TimeoutNow { term: Term(2) });
+    let mut bed = TestBed::follower();
+    bed.receive(B, append(2, (0, 0), 2, vec![entry(2, 1), configuration(2, 2, &now)]));
+    bed.receive(B, Message::TimeoutNow { term: Term(2) });
     bed.durable();
-    bed.hear(B, Message::VoteReply { term: Term(3), granted: true, pre: false });
+    bed.receive(B, Message::VoteReply { term: Term(3), granted: true, pre: false });
     bed.durable();
     [B, C, D].into_iter().for_each(|node| bed.acknowledge(node, 3, 0));
     bed.propose(1);

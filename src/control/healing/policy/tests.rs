@@ -1,4 +1,9 @@
-//! Runs the state machine against random clusters, and checks its invariants after every step.
+//! Tests the healing policy, the state machine that responds to faulty nodes. It runs against random
+//! clusters, and its invariants are checked after every step.
+//!
+//! The policy gets a `View` of the nodes, with a *finding* (a detected fault) for some. It may *restrict* a
+//! suspected node by reversible steps, replace a lost one with a spare, or *escalate* to the operator. The
+//! *driver* carries out these actions, and keeps the policy's state in a replicated register.
 
 use super::machine::step;
 use super::state::{Fault, Phase, Running, State, Warning};
@@ -32,6 +37,7 @@ struct World {
     /// When the last action ended, according to the events.
     ended_ms: Option<u64>,
     is_acting: bool,
+    /// The kinds and names of all events so far.
     seen: BTreeSet<String>,
 }
 
@@ -63,6 +69,7 @@ impl World {
         World { prng, view, state: State::default(), ended_ms: None, is_acting: false, seen: BTreeSet::new() }
     }
 
+    /// Changes the mode and the health of some nodes at random.
     fn disturb(&mut self) {
         let World { prng, view, .. } = self;
         let spare = view.nodes.keys().next_back().unwrap() + 1;
@@ -222,6 +229,7 @@ fn three() -> World {
     (0..).map(World::new).find(|world| world.view.nodes.len() == 3 && world.view.quorum == 2).unwrap()
 }
 
+/// A node that is down with this confirmed fault, and that the spare 4 could replace.
 fn lost(fault: Fault) -> Node {
     let finding = Some(Finding { fault, is_confirmed: true, cause: "c".into(), text: "t".into() });
     Node { is_up: false, finding, replacement: Some(Ok(4)), ..healthy() }
@@ -237,6 +245,9 @@ fn minute(world: &mut World, node: Node) -> Vec<String> {
     events.iter().map(|event| format!("{} {}", event.kind.name(), event.name)).collect()
 }
 
+/// Each row has the successive observations of node 3, of which the last one persists, and whether the node
+/// is replaced. Otherwise the policy escalates. `asked` is a node that a client has asked to queue writes,
+/// and `silent` one whose host does not respond, so that it may be running behind a network split.
 #[test]
 fn a_node_is_replaced_only_if_it_is_neither_drained_nor_running_nor_the_sole_holder_of_writes() {
     let (dead, drained) = (|| lost(Fault::Unreachable), || Node { is_drained: true, ..healthy() });

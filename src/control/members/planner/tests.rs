@@ -1,4 +1,5 @@
-//! Tests the planner on a model cluster, in which every step succeeds at once.
+//! Tests the planner, which turns a request to change the cluster's members into a list of steps or a
+//! refusal. The tests apply the steps to a model cluster (`Observed`), in which every step succeeds at once.
 
 use super::*;
 use crate::members::dealer::deal_catalog;
@@ -30,7 +31,8 @@ fn replace(old: u8, new: u8) -> Request {
     Request::Replace(id(old), joiner(new))
 }
 
-/// Each class is named after its protocol.
+/// A cluster of `count` nodes whose default class has `protocol`. `classes` has the protocol and the nodes of
+/// each further class, which is named after its protocol.
 fn cluster(protocol: &str, count: u8, classes: &[(&str, &[u8])]) -> Observed {
     let kind = |name| ProtocolKind::named(name).unwrap();
     let capabilities = kind(protocol).capabilities();
@@ -52,6 +54,7 @@ fn cluster(protocol: &str, count: u8, classes: &[(&str, &[u8])]) -> Observed {
 }
 
 impl Observed {
+    /// The same cluster with one node down.
     fn without(mut self, down: u8) -> Observed {
         self.answering.remove(NodeId(down));
         self.linked.remove(NodeId(down));
@@ -93,10 +96,12 @@ impl Observed {
         states
     }
 
+    /// The cluster once the request is complete.
     fn after(&self, request: &Request) -> Observed {
         self.states(request).pop().unwrap_or(self.clone())
     }
 
+    /// All states in which an interruption can leave the request unfinished.
     fn midway(&self, request: &Request) -> Vec<Observed> {
         let mut states = self.states(request);
         states.pop();
@@ -119,6 +124,7 @@ impl Observed {
     }
 }
 
+/// A Raft and a PBFT cluster of four nodes, each with three further classes.
 fn mixed() -> [Observed; 2] {
     let all = &[1, 2, 3, 4][..];
     ["raft", "pbft"]
@@ -256,6 +262,8 @@ fn what_a_class_would_refuse_is_refused_before_the_first_step() {
     cluster("raft", 3, &[]).without(3).refuses(&Request::Remove(id(2)), "1 of 2 voters would be reachable");
 }
 
+/// Removing a node that is known to hold the only copy of some writes needs `--accept-data-loss`. If that is
+/// unknown, the plan has a warning.
 #[test]
 fn a_known_loss_needs_the_flag_and_a_possible_one_is_named() {
     let (start, request) = (cluster("raft", 3, &[("eventual", &[1, 2, 3])]), replace(3, 4));
@@ -278,7 +286,7 @@ fn a_known_loss_needs_the_flag_and_a_possible_one_is_named() {
 }
 
 #[test]
-fn a_class_that_a_new_voter_does_not_strengthen_is_named() {
+fn a_warning_names_a_class_that_a_new_voter_does_not_make_more_fault_tolerant() {
     let start = cluster("raft", 2, &[("raft", &[1, 2])]);
     let plan = plan(&start, &Request::Add(joiner(3), MemberRole::Witness), &Options::default()).unwrap();
     let may_fail = |all: &[Tolerance]| all.iter().filter_map(|one| one.may_fail).collect::<Vec<_>>();
@@ -386,6 +394,7 @@ fn a_quota_is_published_once_and_only_for_a_class_that_can_apply_it() {
     start.without(3).refuses(&quota("paxos", 0), "0 of 1 voters");
 }
 
+/// A class's *named nodes* are those to which the operator has confined it.
 #[test]
 fn healing_keeps_a_class_on_its_named_nodes_and_the_operator_can_name_a_successor() {
     let named = |class: &str, nodes: &[u8]| {

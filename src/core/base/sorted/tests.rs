@@ -1,10 +1,11 @@
-//! Compares the map with the standard library's.
+//! Tests `SortedMap` against the standard library's `BTreeMap` under random operations, and `arrange_by_key`
+//! against its stable sort.
 
 use super::*;
 use crate::base::Prng;
 use std::collections::BTreeMap;
 
-/// Large, so that the arrays are short.
+/// A large value, so that each of the map's chunks holds few entries and the tests span many chunks.
 type Value = [u64; 16];
 
 fn compare_ranges(

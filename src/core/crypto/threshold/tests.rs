@@ -1,4 +1,8 @@
-//! Signatures, coins and ciphertexts from dealt keys, with valid and invalid shares.
+//! Tests threshold signatures, common coins and threshold encryption, with valid and invalid shares.
+//!
+//! To *deal* a key is to split it into one secret share per member. A `Base` is the curve point that a member
+//! multiplies by its secret to make its share. The *stand-in* is the cheap, insecure arithmetic that replaces
+//! the curve in the simulator.
 
 use super::*;
 use blstrs::{G1Affine, G2Affine};
@@ -66,6 +70,8 @@ fn invalid_shares_are_reported_once_and_do_not_change_the_result() {
     }
 }
 
+/// `combine_with` compares shares with each other before it falls back on pairings. Keys with a wrong
+/// combined key would fail every pairing check, so a result from them shows that no pairing was needed.
 #[test]
 fn shares_that_agree_need_no_pairing_and_others_are_verified() {
     let base = Base::of_message(b"m");

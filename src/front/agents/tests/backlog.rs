@@ -1,9 +1,11 @@
-//! Tests clients that write a long pipeline before they read any reply.
+//! Tests clients that write a long pipeline before they read any reply. The front end buffers their
+//! unprocessed input, the *backlog*, up to a limit for each client and one for all clients.
 
 use super::*;
 
 const SET: &str = "SET k v\r\n";
 
+/// A front end with these backlog limits, in bytes, for each client and for all together.
 fn limited(each: usize, total: usize) -> FrontEnd {
     FrontEnd::new(Options {
         unsent_bytes_max: 1000,
@@ -22,6 +24,7 @@ impl FrontEnd {
         self.say(fd, input.as_bytes());
         fd
     }
+    /// Lets `millis` pass, and runs the front end every 50 ms.
     fn pass(&mut self, millis: u64) {
         for _ in 0..millis / 50 {
             self.driver.now = self.driver.now.after(Duration::from_millis(50));
@@ -51,6 +54,7 @@ fn a_pipeline_within_the_limit_is_buffered_and_answered_whole() {
     assert!(!front_end.driver.at(fd).closed && front_end.take.take_warnings().is_empty());
 }
 
+/// Each row has the limit for each client, the limit for all, and the setting that the error must name.
 #[test]
 fn beyond_either_limit_every_further_command_gets_an_error_and_the_limit_is_logged() {
     for (each, total, name) in [

@@ -1,4 +1,8 @@
 //! Tests blocking commands: when the front end repeats them, and that the client gets exactly one reply.
+//!
+//! The store never blocks. It answers an *attempt* with nil, and the front end tries again after an event on
+//! the key (which `happen` injects), or polls with the internal read `PEEK`. A pop has a `ONCE` *name* (a
+//! client id and a sequence number), so that repeating it after an unknown outcome is safe.
 
 use super::*;
 use quorate_resp::Op as Opcode;
@@ -15,8 +19,8 @@ fn front_end() -> (FrontEnd, Fd) {
 }
 
 /// The commands that wait for the store, as text, each with its `ONCE` name if it has one.
-fn probes(front_end: &FrontEnd) -> Vec<(String, Option<Vec<u8>>)> {
-    let mut probes = Vec::new();
+fn waiting_commands(front_end: &FrontEnd) -> Vec<(String, Option<Vec<u8>>)> {
+    let mut waiting_commands = Vec::new();
     for request in &front_end.waiting {
         let body = match request {
             Demand::Write { body, .. } => body.bytes(),
@@ -29,30 +33,30 @@ fn probes(front_end: &FrontEnd) -> Vec<(String, Option<Vec<u8>>)> {
             let op = name.map_or(command.op, |name| Name::decode(name).unwrap().op);
             let argv: Vec<_> =
                 std::iter::once(op.name().into()).chain(args.map(String::from_utf8_lossy)).collect();
-            probes.push((argv.join(" "), name.map(<[u8]>::to_vec)));
+            waiting_commands.push((argv.join(" "), name.map(<[u8]>::to_vec)));
         }
     }
-    probes
+    waiting_commands
 }
 
 /// Answers the commands that wait, which must be `expected`.
 #[track_caller]
 fn answer(front_end: &mut FrontEnd, expected: &[&str], reply: &str) {
-    assert_eq!(probes(front_end).into_iter().map(|(text, _)| text).collect::<Vec<_>>(), expected);
+    assert_eq!(waiting_commands(front_end).into_iter().map(|(text, _)| text).collect::<Vec<_>>(), expected);
     front_end.answer_with(reply);
     front_end.run();
 }
 
 /// Answers the only command that waits, which must be the notice that a client has given up.
 fn answer_leaving(front_end: &mut FrontEnd) {
-    assert!(matches!(&probes(front_end)[..], [(text, None)] if text.starts_with("RELAY ")));
+    assert!(matches!(&waiting_commands(front_end)[..], [(text, None)] if text.starts_with("RELAY ")));
     front_end.answer();
     front_end.run();
 }
 
 /// Fails the write that waits, and returns its name.
 fn fail(front_end: &mut FrontEnd, why: Failure) -> Vec<u8> {
-    let name = probes(front_end).remove(0).1.expect("a pop has a name");
+    let name = waiting_commands(front_end).remove(0).1.expect("a pop has a name");
     let Some(Demand::Write { sequence, .. }) = front_end.waiting.pop() else { panic!("a write waits") };
     front_end.refusals.push(Answer::WriteFailed { sequence, why }).unwrap();
     front_end.run();
@@ -64,6 +68,7 @@ fn wait(front_end: &mut FrontEnd, ms: u64) {
     front_end.run();
 }
 
+/// A *round* is one aggregation step of a model, for whose result `MODEL.AGGREGATE` waits.
 #[test]
 fn a_blocked_read_is_repeated_when_a_round_ends_and_holds_back_only_its_own_connection() {
     const READ: &str = "MODEL.AGGREGATE m 0 BLOCK 0";
@@ -111,7 +116,7 @@ fn an_attempt_with_an_unknown_outcome_is_repeated_under_its_name_beyond_the_time
     wait(&mut front_end, 2000);
     assert_eq!(fail(&mut front_end, Failure::NoLeader), name);
     wait(&mut front_end, 50);
-    assert_eq!(probes(&front_end)[0].1.as_ref(), Some(&name));
+    assert_eq!(waiting_commands(&front_end)[0].1.as_ref(), Some(&name));
     answer(&mut front_end, &["BRPOP q 1"], POPPED);
     assert_eq!(front_end.received(fd), POPPED);
 
@@ -129,11 +134,11 @@ fn a_timeout_without_any_answer_is_an_error_and_a_refused_name_is_dropped() {
     wait(&mut front_end, 1000);
     assert!(front_end.received(fd).starts_with("-CLUSTERDOWN "));
     answer(&mut front_end, &["BRPOP q 2"], "-EXPIRED the client id is too old\r\n");
-    assert_eq!(probes(&front_end), [("BRPOP q 2".to_string(), None)]);
+    assert_eq!(waiting_commands(&front_end), [("BRPOP q 2".to_string(), None)]);
 }
 
 #[test]
-fn a_dollar_keeps_the_id_that_it_first_stood_for() {
+fn xread_resolves_the_id_dollar_only_once() {
     let (mut front_end, fd) = front_end();
     front_end.say(fd, b"XREAD COUNT 1 BLOCK 0 STREAMS $ b 3-0 $\r\n");
     answer(&mut front_end, &["PEEK ids  $ b"], "+5-1 7-2\r\n");

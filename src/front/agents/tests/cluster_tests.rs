@@ -1,5 +1,6 @@
 //! Tests the front ends of several nodes and shards on real stores: which blocked client gets an element,
-//! what ends a wait, and changes of users.
+//! what ends a wait, and changes of users. A *waiter* is a client in a blocking command. Replies are shown
+//! with spaces for line ends, and without the lengths of strings.
 
 use super::group_tests::entry_after;
 use super::group_tests::{catalog, routes};
@@ -24,13 +25,17 @@ const CREATE: &str = "XGROUP CREATE q g $ MKSTREAM";
 const CONSUME: &str = "XREADGROUP GROUP g c BLOCK 0 STREAMS q >";
 const POP_SCRIPT: &str = "EVAL \"return redis.call('lpop',KEYS[1])\" 1 q";
 
+/// The index of a front end, and a connection to it.
 type Client = (usize, Fd);
 
 /// Keys that begin with `q` are in group 2. In each round, the batches of lower front ends enter the log first.
 struct Cluster {
+    /// Each front end, with the group that its next requests are for.
     front_ends: Vec<(FrontEnd, GroupId)>,
     stores: BTreeMap<(usize, GroupId), Store>,
+    /// A front end that does not run, as if its node had stopped.
     stopped: Option<usize>,
+    /// The number of log entries so far.
     entries: usize,
     now: Stamp,
 }
@@ -58,6 +63,8 @@ impl Cluster {
         Cluster { front_ends, stores: BTreeMap::new(), stopped: None, entries: 0, now: Stamp(1) }
     }
 
+    /// Applies a request to the group's stores, forwards their events to the front ends, and returns the
+    /// answer.
     fn execute(&mut self, group: GroupId, request: &Demand) -> Answer {
         let mut out = Replies::default();
         for node in 0..REPLICAS {
@@ -122,7 +129,8 @@ impl Cluster {
     fn send(&mut self, (index, fd): Client, lines: &str) {
         self.front_ends[index].0.say(fd, format!("{}\r\n", lines.replace("; ", "\r\n")).as_bytes());
     }
-    /// Sends a pipeline on a new connection, and lets less time pass than any deadline takes.
+    /// Sends `lines`, separated by `; `, on a new connection to front end `index`. Then runs for 150 ms,
+    /// which is too short for the front ends' own timeouts.
     fn start(&mut self, index: usize, lines: &str) -> Client {
         let client = self.connect(index);
         self.send(client, lines);
@@ -136,11 +144,14 @@ impl Cluster {
         let client = self.start(index, lines);
         self.received(client)
     }
+    /// Whether any node still knows of a waiter.
     fn has_queues(&self) -> bool {
         self.front_ends.iter().any(|(front_end, _)| front_end.take.hub().has_queues())
     }
 }
 
+/// Each row has the waiter's command, and another client's pipeline that adds `token` and then tries to
+/// remove it. The waiter must get `token`.
 #[test]
 fn a_waiting_client_goes_before_the_rest_of_the_pushers_pipeline() {
     const PUSH: &str = "EVAL \"redis.call('rpush','q','token')\" 1 qx";
@@ -268,8 +279,9 @@ fn a_native_client_gives_way_to_the_clients_of_nodes() {
     }
 }
 
+/// A *loss* is an element that another client took while a waiter was queued for it.
 #[test]
-fn an_element_that_never_leaves_a_script_or_transaction_is_no_loss() {
+fn a_push_and_pop_within_one_script_or_transaction_is_not_counted_as_a_loss() {
     let mut cluster = Cluster::new();
     cluster.start(2, "BLPOP q 0");
     cluster.start(0, "MULTI; RPUSH q a; LPOP q; EXEC");
@@ -295,6 +307,8 @@ fn without_a_replica_other_keys_share_one_entry_and_a_stopped_node_delays_only_o
     assert_eq!(cluster.ask(4, "RPUSH q b; LPOP q"), ":1 b");
 }
 
+/// Each node periodically renews the registration of its waiters in the store. The waiter of the running node
+/// must stay registered, and that of the stopped node must expire.
 #[test]
 fn a_store_lists_a_client_while_its_node_renews_it() {
     let mut cluster = Cluster::new();
@@ -368,6 +382,8 @@ fn busy_consumers_get_every_element_once_without_waiting_for_a_deadline() {
     }
 }
 
+/// Each row has a preparing command (`PING` for none), the waiter's commands, the pipelines that other
+/// clients then send (separated by `, `), and the beginning of the waiter's reply.
 #[test]
 fn a_wait_ends_as_in_redis() {
     for (before, waiting, changes, expected) in [

@@ -1,4 +1,6 @@
-//! A front end with several groups, each a real store without a log: routing, order, isolation and topology.
+//! Tests a front end with several groups, each a real store without a log: how commands are routed and
+//! ordered, that a stalled group does not hold up the others, and what `CLUSTER` and `INFO` report. Replies
+//! are shown as RESP with a space for each line end.
 
 use super::*;
 use crate::shared::routes::{GroupView, Routes};
@@ -59,18 +61,22 @@ fn three(change: impl FnOnce(&mut GroupView)) -> Routes {
     routes
 }
 
+/// A front end, and the stores of its groups.
 pub(super) struct Node {
     pub front_end: FrontEnd,
     pub routes: Latest<Routes>,
     stores: BTreeMap<u32, Store>,
+    /// The group that the front end's next requests are for.
     selected: u32,
     /// Batches that are not answered, with their groups.
     pub held: Vec<(u32, Demand)>,
     /// Groups that do not answer.
     pub stalled: BTreeSet<u32>,
+    /// Groups that fail every request, each with its failure.
     pub failing: BTreeMap<u32, Failure>,
     /// The group of each batch so far.
     pub asked: Vec<u32>,
+    /// The most batches that were unanswered at one time.
     pub held_max: usize,
 }
 
@@ -78,6 +84,7 @@ impl Node {
     pub fn new(routes: Routes) -> Node {
         Node::with(Options::at("x"), view(), Latest::new(routes), 0)
     }
+    /// A node with the default group (1) and the groups `a:` (2) and `b:` (3).
     pub fn three() -> Node {
         Node::new(three(|_| {}))
     }
@@ -99,6 +106,7 @@ impl Node {
             held_max: 0,
         }
     }
+    /// Gives the front end the routes of `catalog`, as the next version.
     pub fn publish(&mut self, catalog: Catalog) {
         let earlier = self.routes.latest();
         let catalog = Catalog { version: earlier.router.catalog().version + 1, ..catalog };
@@ -181,6 +189,7 @@ impl Node {
         self.settle();
         self.front_end.received(fd).replace("\r\n", " ").trim_end().to_string()
     }
+    /// The number of keys in each group.
     pub fn sizes(&self) -> Vec<usize> {
         self.routes.latest().groups.keys().map(|id| self.stores.get(&id.0).map_or(0, Store::len)).collect()
     }
@@ -351,7 +360,8 @@ fn a_stalled_group_leaves_the_node_wide_limits_to_the_others() {
     assert!((400_000..=1 << 19).contains(&node.front_end.take.groups().pending_bytes()));
     let readers: Vec<_> = (0..4).map(|_| node.front_end.connect()).collect();
     readers.iter().for_each(|fd| drop(node.ask(*fd, &"GET a:1; ".repeat(30))));
-    // Many times the limit passes while the stalled group's batches have the lowest numbers.
+    // Many times the node-wide limit passes through group 3, while the oldest batches, those of the stalled
+    // group, stay unanswered.
     for _ in 0..300 {
         assert_eq!(node.ask(other, &format!("SET b:1 {value}")), "+OK");
         assert_eq!(node.ask(reader, "GET b:2"), "$-1");
@@ -361,6 +371,8 @@ fn a_stalled_group_leaves_the_node_wide_limits_to_the_others() {
     assert_eq!(node.front_end.take.groups().pending_bytes(), 0);
 }
 
+/// Each row says whether the node is a member of the group, its number of shards, and the most write batches
+/// (and as many read batches) that one front end may have in flight.
 #[test]
 fn the_batches_in_flight_stay_below_the_replicas_limit() {
     for (is_member, shards, limit) in [(true, 1, 240), (true, 4, 60), (false, 2, 14)] {
@@ -385,7 +397,7 @@ fn the_batches_in_flight_stay_below_the_replicas_limit() {
 }
 
 #[test]
-fn a_full_group_gets_scripts() {
+fn scripts_are_still_sent_to_a_full_group() {
     let mut node = Node::new(three(|view| view.memory_max = 1000));
     let fd = node.front_end.connect();
     node.view(2).extent.memory.set(990);

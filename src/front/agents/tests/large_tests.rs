@@ -1,4 +1,6 @@
-//! Large commands and replies, through the front end and a real store.
+//! Tests large commands and replies through the front end and a real store. A value that does not fit one
+//! batch is *uploaded* (or *staged*): its chunks enter the log in several batches, before the command that
+//! refers to them. A *named* command is wrapped in `ONCE`, so that it runs at most once.
 
 use super::*;
 use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin};
@@ -51,6 +53,7 @@ impl Node {
         self.store
             .apply(&Entry { slot, stamp, kind, origin, sequence: slot.0, body, ..Entry::default() }, replies);
     }
+    /// Answers batches until the front end submits no more.
     fn settle(&mut self) {
         self.front_end.linger();
         while !self.front_end.waiting.is_empty() {
@@ -69,6 +72,7 @@ impl Node {
         self.settle();
         self.front_end.received(fd)
     }
+    /// Fails all batches that have been submitted.
     fn fail(&mut self, why: Failure) {
         for request in std::mem::take(&mut self.front_end.waiting) {
             let answer = match request {
@@ -141,7 +145,7 @@ fn a_flush_in_a_staged_transaction_keeps_the_values_of_later_steps() {
 }
 
 #[test]
-fn a_command_may_have_more_arguments_than_a_batch_counts() {
+fn a_command_may_have_more_than_65535_arguments() {
     let (limits, keys) = (Options::at("x").limits, (0..70_000).map(|n| n.to_string()).collect::<Vec<_>>());
     let mut node = Node::new(Options { limits: Limits { args_max: 1 << 18, ..limits }, ..Options::at("x") });
     let (fd, keys) = (node.connect(), keys.iter().map(String::as_str));
@@ -152,8 +156,10 @@ fn a_command_may_have_more_arguments_than_a_batch_counts() {
     assert_eq!(replies, "+OK\r\n+QUEUED\r\n*1\r\n:70000\r\n");
 }
 
+/// Other clients are served during an upload, and do not see its key. After repeated failures the writer gets
+/// an error, and the stored chunks expire.
 #[test]
-fn others_pass_an_upload_and_see_none_of_it_and_lasting_failures_end_it() {
+fn an_upload_is_invisible_blocks_no_other_client_and_ends_after_repeated_failures() {
     let mut node = Node::new(Options::at("x"));
     let (writer, reader) = (node.connect(), node.connect());
     node.front_end.say(writer, &encode(&[&["SET", "k", &value(1, 8 * MIB)], &["PING"]]));
@@ -245,6 +251,8 @@ fn a_value_that_cannot_be_sent_whole_becomes_an_error_or_closes_the_connection()
     assert_eq!((node.front_end.take.unsent(), node.front_end.view.facts.connections.get()), (0, 1));
 }
 
+/// Keys and field names may be as long as a batch, also in commands that are uploaded and in scripts. Each
+/// row has a command and the beginning of its reply.
 #[test]
 fn a_key_that_a_short_command_can_create_works_in_long_ones_and_in_scripts() {
     let (mut node, big) = (Node::new(Options::at("x")), value(1, 2 * MIB));
@@ -283,6 +291,8 @@ fn an_exceeded_limit_is_named() {
     }
 }
 
+/// The group refuses the chunks of each upload as out of memory. Each row has a sequence number, a value and
+/// a part of the reply: a true retry, another command under the same name, and a new command.
 #[test]
 fn a_group_without_space_for_its_chunks_answers_the_retry_of_a_named_command() {
     let (mut node, a, b) = (Node::new(Options::at("x")), value(1, 2 * MIB), value(2, 2 * MIB));

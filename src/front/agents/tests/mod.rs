@@ -1,5 +1,6 @@
-//! Tests `Take` and `Reply` together over in-memory sockets, with a fake store that answers `+OK` to
-//! everything on request.
+//! Tests the two agents of a front end together: `Take` parses client commands and submits them in batches,
+//! and `Reply` sends the results. The sockets are in memory, and a fake store answers every command with
+//! `+OK`, either at once (`prompt`) or when the test calls `answer`.
 
 mod backlog;
 mod blocking_tests;
@@ -71,6 +72,7 @@ struct Sockets {
 }
 
 impl Sockets {
+    /// Performs the pending accepts, sends and receives, and returns their completions.
     fn turn(&mut self) -> Vec<Completion> {
         let mut out = std::mem::take(&mut self.finished);
         if let Some(token) = self.accept {
@@ -200,6 +202,7 @@ struct FrontEnd {
     requests: Consumer<Demand>,
     answers: Producer<Answer>,
     refusals: Producer<Answer>,
+    /// The requests that the front end has submitted and the test has not answered.
     waiting: Vec<Demand>,
     /// Whether requests are answered at once.
     prompt: bool,
@@ -260,6 +263,7 @@ impl FrontEnd {
         self.run();
         fd
     }
+    /// Sends bytes as the client, and runs the front end until it is idle.
     fn say(&mut self, fd: Fd, bytes: &[u8]) {
         self.driver.at(fd).input.extend_from_slice(bytes);
         self.run();
@@ -268,6 +272,7 @@ impl FrontEnd {
     fn received(&mut self, fd: Fd) -> String {
         String::from_utf8(std::mem::take(&mut self.driver.at(fd).output)).unwrap()
     }
+    /// Answers every waiting command with `+OK`.
     fn answer(&mut self) {
         self.answer_with("+OK\r\n");
     }
@@ -363,7 +368,7 @@ fn a_connection_beyond_the_limit_gets_an_error_and_a_freed_slot_is_reused() {
 }
 
 #[test]
-fn what_was_sent_before_the_end_is_answered_before_the_close() {
+fn commands_sent_before_a_half_close_are_answered() {
     let mut front_end = FrontEnd::new(Options { turn_commands_max: 2, ..Options::at("x") });
     front_end.prompt = false;
     let fd = front_end.connect();
@@ -468,6 +473,8 @@ fn asked(front_end: &FrontEnd) -> usize {
     bodies.map(|body| Reader::new(&body).count()).sum()
 }
 
+/// Each row has the command that the client repeats, and a command that precedes the pipeline. Only three
+/// replies of 1 MiB fit the client's limit at a time.
 #[test]
 fn a_pipeline_of_long_replies_runs_only_as_fast_as_its_replies_fit() {
     const VALUE: usize = 1 << 20;
@@ -502,6 +509,8 @@ fn a_pipeline_of_long_replies_runs_only_as_fast_as_its_replies_fit() {
     }
 }
 
+/// Each row has a preceding write, the command that the client repeats 1000 times, and how many commands the
+/// front end submits before any is answered.
 #[test]
 fn one_long_value_does_not_make_the_replies_of_other_keys_look_long() {
     const VALUE: u64 = 1 << 20;
@@ -540,7 +549,7 @@ fn one_long_value_does_not_make_the_replies_of_other_keys_look_long() {
 }
 
 #[test]
-fn replies_of_all_connections_are_made_within_a_bound_and_short_ones_do_not_wait() {
+fn long_replies_of_all_connections_share_a_limit_and_short_ones_do_not_wait() {
     let mut front_end = FrontEnd::new(Options::at("x"));
     front_end.view.facts.extent.longest_string.set(1 << 20);
     front_end.prompt = false;
@@ -610,7 +619,7 @@ fn all_that_comes_after_an_error_is_read_and_dropped() {
 }
 
 #[test]
-fn a_drain_answers_what_has_come_and_closes() {
+fn a_drain_answers_the_received_commands_and_closes_the_connections() {
     let mut front_end = FrontEnd::new(Options::at("x"));
     front_end.prompt = false;
     let (busy, idle) = (front_end.connect(), front_end.connect());
@@ -640,6 +649,7 @@ fn the_password_is_asked_for() {
     assert_eq!(front_end.received(fd), "-NOAUTH Authentication required.\r\n+OK\r\n+OK\r\n");
 }
 
+/// The client sends a new command for each reply. The two batches in flight must end up about equally large.
 #[test]
 fn commands_that_follow_their_replies_at_once_are_split_into_two_similar_batches() {
     let mut front_end = FrontEnd { prompt: false, ..FrontEnd::new(Options::at("x")) };

@@ -1,9 +1,13 @@
-//! Retries with `ONCE` after the routes, the memory or the rules have changed.
+//! Tests retries of *named* commands after the routes or the state of a group have changed.
+//! `ONCE <client id> <sequence> <command>` names a command, so that it runs at most once. A client id such as
+//! `5-c` begins with its creation time. A retry must never be told that nothing ran if an earlier attempt
+//! did.
 
 use super::group_tests::{Node, catalog, routes};
 use super::*;
 use quorate_catalog::handovers::Handover;
 
+/// A node with one group, and a connection to it.
 fn single() -> (Node, Fd) {
     let mut node = Node::new(routes(catalog(1, &[]), None));
     let fd = node.front_end.connect();
@@ -15,7 +19,9 @@ fn last_code(replies: &str) -> &str {
     replies.split(' ').rfind(|word| word.starts_with('-')).unwrap_or(replies)
 }
 
-/// The key `b` stays in group 1, and `a` is in group 2. Without a coordinator nothing can span them, as in a Byzantine-tolerant class.
+/// After the resize, the key `b` stays in group 1, and `a` is in group 2. Without a coordinator no command
+/// can span them, as in a Byzantine-tolerant class. Each row has a command, with `#` for its sequence number,
+/// and the error that it gets if it has not run before.
 #[test]
 fn a_retry_whose_keys_a_resize_has_separated_is_not_told_that_nothing_ran() {
     for (command, refusal) in [
@@ -52,6 +58,9 @@ fn a_refused_named_transaction_gets_execabort_only_if_no_attempt_has_run() {
     assert_eq!(last_code(&node.ask(fd, "MULTI; INCR; ONCE 0-c 2 EXEC")), "-EXECABORT");
 }
 
+/// A *handover* records that a prefix has moved to other groups, which lack the `ONCE` records of client ids
+/// up to its *horizon*. It is *open* while the horizon is not final. Each row says whether it is open, and
+/// has the replies for an older and for a newer client id.
 #[test]
 fn a_client_from_before_a_handover_is_refused_for_those_keys() {
     let (mut node, fd) = single();

@@ -1,4 +1,6 @@
-//! A node that cannot serve a group says so, and the users of other groups do not wait for it.
+//! Tests a node during an *outage*: a period of at least `OUTAGE_AFTER` in which it cannot serve a group. The
+//! clients that depend on that group get an error or are disconnected, and the others do not wait for it. The
+//! node has the default group (1) and the groups `a:` (2) and `b:` (3).
 
 use super::group_tests::{Node, catalog, routes};
 use super::*;
@@ -10,12 +12,14 @@ use quorate_core::base::NodeSet;
 
 const OUTAGE_AFTER: Duration = Duration::from_secs(5);
 
+/// A node, and the watch that detects its outages.
 fn watched() -> (Node, OutageWatch) {
     let node = Node::three();
     node.front_end.take.hub().connect(&[Arc::new(NoDoorbell) as Arc<dyn Doorbell>], None);
     (node, OutageWatch::new(OUTAGE_AFTER))
 }
 
+/// Lets `time` pass. The watch checks the groups before and afterwards.
 fn pass(node: &mut Node, watch: &mut OutageWatch, time: Duration) {
     for time in [Duration::ZERO, time] {
         node.front_end.driver.now = node.front_end.driver.now.after(time);
@@ -24,14 +28,17 @@ fn pass(node: &mut Node, watch: &mut OutageWatch, time: Duration) {
     }
 }
 
+/// Sends commands on a new connection, and returns it with the replies.
 fn ask_anew(node: &mut Node, commands: &str) -> (Fd, String) {
     let fd = node.front_end.connect();
     (fd, node.ask(fd, commands))
 }
 
+/// Each row has the group that loses its leader, a subscription, whether the outage closes that subscription,
+/// and whether it also closes one that is made during the outage.
 #[test]
 fn an_outage_closes_the_subscriptions_that_depend_on_its_group() {
-    for (down, command, is_closed, is_silent) in [
+    for (down, command, is_closed, is_new_closed) in [
         (1, "SUBSCRIBE news", true, true),
         (1, "SSUBSCRIBE news", true, true),
         (1, "SUBSCRIBE +switch-master", false, false),
@@ -52,7 +59,7 @@ fn an_outage_closes_the_subscriptions_that_depend_on_its_group() {
         assert!(reply.starts_with("*3"), "{command}: {reply}");
         assert_eq!(node.front_end.driver.at(old).closed, is_closed, "{command}");
         pass(&mut node, &mut watch, OUTAGE_AFTER);
-        assert_eq!(node.front_end.driver.at(new).closed, is_silent, "{command}");
+        assert_eq!(node.front_end.driver.at(new).closed, is_new_closed, "{command}");
     }
 }
 
@@ -95,6 +102,7 @@ fn a_cut_off_node_that_still_names_a_leader_ends_subscriptions_and_stale_waits()
     assert!(node.ask(reader, "SUBSCRIBE news").starts_with("*3"), "a link is back");
 }
 
+/// `is_known` says whether the outage has been detected. From then on, the failed group is no longer asked.
 #[test]
 fn commands_that_can_do_without_a_group_leave_it_out() {
     const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
@@ -135,6 +143,8 @@ fn a_removed_node_takes_no_command_on_data() {
     assert!(node.front_end.driver.at(subscriber).closed && node.asked.is_empty());
 }
 
+/// While a node holds a lease on its copy of the users, a login needs no read from group 1. The reply to a
+/// change of users is delayed by `CHANGE_DELAY`, by which time such leases have ended.
 #[test]
 fn a_lease_spares_logins_their_read_and_ends_before_a_change_is_acknowledged() {
     let mut catalog = catalog(1, &["a:"]);

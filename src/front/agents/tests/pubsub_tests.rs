@@ -1,4 +1,6 @@
-//! Subscriptions: their replies, the delivery of messages, and the subscribers that are disconnected.
+//! Tests Pub/Sub subscriptions: their replies, the delivery of messages, and which subscribers are
+//! disconnected. `happen` injects an event as if the store had produced it. Replies are shown as `read`
+//! returns them.
 
 use super::*;
 use crate::shared::hub::Topic;
@@ -66,6 +68,8 @@ fn a_resp3_subscriber_runs_commands_and_gets_messages_after_their_replies() {
     assert_eq!(read(&mut front_end, fd), ":1 >3 message a one");
 }
 
+/// Each row has the flags that are set, how `CONFIG GET` shows them, and the messages that a `set` event on
+/// `k` then causes.
 #[test]
 fn notifications_follow_their_flags() {
     let mut front_end = FrontEnd::with_replica(Options::at("x"));

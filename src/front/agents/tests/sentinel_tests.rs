@@ -1,4 +1,6 @@
-//! Tests what node 1 of three tells Sentinel clients. The test simulates the other nodes' heartbeats.
+//! Tests what node 1 of three tells Redis Sentinel clients. The test simulates the other nodes' heartbeats,
+//! each of which carries a `Report`. A *service* is the name by which a client asks for a master. Node n has
+//! the port 700n, and bit n of a mask such as `unlinked` stands for it.
 
 use super::group_tests::{Node, catalog, routes};
 use super::*;
@@ -29,6 +31,7 @@ impl Sentinel {
         sentinel
     }
 
+    /// Lets `seconds` pass, gives node 1 the others' reports, and returns its own.
     fn pass(&mut self, seconds: u64) -> Report {
         let front_end = &mut self.node.front_end;
         front_end.driver.now = front_end.driver.now.after(Duration::from_secs(seconds));
@@ -40,6 +43,7 @@ impl Sentinel {
         report
     }
 
+    /// Sends commands on a new connection, and returns it with the replies so far.
     fn open(&mut self, commands: &str) -> (Fd, String) {
         let fd = self.node.front_end.connect();
         (fd, self.node.ask(fd, commands))
@@ -52,11 +56,13 @@ impl Sentinel {
         reply + &self.node.replies(fd)
     }
 
+    /// The id of the node that is named as the master of `service`, or else the whole reply.
     fn named(&mut self, service: &str) -> String {
         let reply = self.ask(&format!("SENTINEL get-master-addr-by-name {service}"));
         reply.strip_prefix("*2 $8 10.0.0.1 $4 700").unwrap_or(&reply).to_string()
     }
 
+    /// Cuts node 1 off from nodes 2 and 3.
     fn cut_off(&self) {
         self.node.routes.latest().front_ends.split_state().set_side(NodeSet(0b1100), false);
         self.node.front_end.view.facts.unlinked.set(0b1100);
@@ -110,6 +116,8 @@ fn without_a_usable_leader_the_first_ready_node_that_is_not_drained_is_named() {
     assert_eq!(Sentinel::new(ProtocolKind::Eventual).named("a:"), "2", "the leader of group 1");
 }
 
+/// A report's `stand_ins` are the nodes that its sender names as masters although they do not lead group 1.
+/// The reply to a Sentinel client waits until such a node reports `is_master`.
 #[test]
 fn the_leader_of_another_class_is_a_master_only_while_sentinel_clients_ask() {
     let mut sentinel = Sentinel::new(ProtocolKind::Raft);
@@ -130,6 +138,7 @@ fn the_leader_of_another_class_is_a_master_only_while_sentinel_clients_ask() {
     assert_eq!(sentinel.pass(60).stand_ins, NodeSet(0));
 }
 
+/// Lettuce is a Java client, which the node recognises by `CLIENT SETINFO`.
 #[test]
 fn a_node_that_is_cut_off_names_no_master_but_sends_lettuce_to_the_others() {
     let mut sentinel = Sentinel::new(ProtocolKind::Raft);
@@ -165,6 +174,8 @@ fn a_new_master_is_announced_once_and_clients_cannot_forge_that() {
     assert_eq!(sentinel.node.replies(listener), "");
 }
 
+/// Each row says whether node 2 reports Sentinel clients, whether node 1 has been removed, and whether each
+/// of two connections is closed: an ordinary one, and one with local reads.
 #[test]
 fn a_node_that_cannot_serve_closes_its_connections_if_sentinel_is_in_use() {
     for (is_asked, is_removed, expected) in

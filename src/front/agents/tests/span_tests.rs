@@ -1,4 +1,9 @@
-//! Commands that span groups.
+//! Tests the commands that the front end splits into *parts* for several groups and whose replies it merges,
+//! such as `MGET`, `DBSIZE`, `KEYS`, `SCAN` and `FLUSHALL`.
+//!
+//! `Node::three` has the default group (1) and the groups `a:` (2) and `b:` (3). The upper 32 bits of a
+//! `SCAN` cursor select the group, so 4294967296 is the start of the second one. Replies are shown as RESP
+//! with a space for each line end.
 
 use super::group_tests::{Node, catalog, routes};
 use super::*;
@@ -21,6 +26,7 @@ fn scan(node: &mut Node, fd: Fd, cursor: u64, options: &str, found: &mut BTreeSe
     words[0].parse().unwrap()
 }
 
+/// Scans from `cursor` to the end, and returns the number of calls.
 fn scan_to_end(
     node: &mut Node,
     fd: Fd,
@@ -90,6 +96,7 @@ fn a_failed_part_fails_the_command_and_a_partial_flush_is_indeterminate() {
     assert_eq!(node.sizes(), [0, 1, 0]);
 }
 
+/// Each case has a pattern and the groups that must be asked for it.
 #[test]
 fn a_literal_prefix_skips_the_classes_that_cannot_match() {
     let mut node = Node::new(routes(catalog(1, &["a:", "a:b:", "b:"]), None));
@@ -198,7 +205,8 @@ fn a_rejected_pipeline_does_not_report_a_running_flush_as_not_executed() {
     let mut node = Node::with(options, view(), Latest::new(routes(catalog(1, &["a:"]), None)), 0);
     let fd = node.front_end.connect();
     node.ask(fd, &format!("CLIENT ORDER RELAXED; SET x {}", "v".repeat(2000)));
-    // After further writes the front end expects a short value, so the FLUSHALL begins before the reply to the GET is unread.
+    // After these writes the front end expects short values. It therefore begins the FLUSHALL, before the
+    // long reply to the GET exceeds the limit of unsent bytes.
     fill(&mut node, fd, "k", 4);
     node.front_end.driver.at(fd).stalled = true;
     node.stalled.insert(2);

@@ -1,4 +1,10 @@
-//! Tests the native client's state machine alone, with replies that the tests construct.
+//! Tests the native client's state machine alone, with replies that the tests construct. The group has four
+//! replicas, so f is 1.
+//!
+//! Writes, ordered reads and fast reads each have their own *lane* (request stream). A *fast read* goes to
+//! all replicas without being ordered. A lone write names the replicas whose replies it *awaits*, and the
+//! others may defer theirs. `Core::demand` submits a request, and `Core::chartered` delivers an epoch
+//! certificate.
 
 use super::*;
 use quorate_core::base::Slot;
@@ -81,6 +87,7 @@ fn sent(core: &mut Core) -> Vec<(u8, u8, u64, u64, u32, bool)> {
     asked(core);
     core.outgoing.drain(..).map(one).collect()
 }
+/// Delivers the reply `text` of replica `from` to the batch `sequence` of `lane`, in epoch 0.
 fn reply(core: &mut Core, from: u8, lane: u8, sequence: u64, text: &'static [u8]) {
     reply_of(0, core, from, lane, sequence, text);
 }
@@ -92,6 +99,8 @@ fn replied(epoch: u64, lane: u8, sequence: u64, text: &'static [u8]) -> Message 
     let digest = body.digest();
     Message::Replied(Reply { boot: 7, lane, sequence, leader: NodeId(2), epoch, digest, body })
 }
+/// Takes the answers to the front end, each as the request's number and its replies, or `None` for an unknown
+/// outcome.
 fn answers(core: &mut Core) -> Vec<(u64, Option<Bytes>)> {
     let one = |answer: Answer| match answer {
         Answer::Write { sequence, replies, .. } => (sequence, Some(replies)),
@@ -323,7 +332,7 @@ fn a_long_reply_comes_from_one_replica_and_counts_when_others_confirm_its_digest
 }
 
 #[test]
-fn a_long_reply_that_its_sender_keeps_back_is_asked_for_at_once_and_alone() {
+fn a_batch_whose_reply_body_is_withheld_is_resent_soon_without_later_batches() {
     let mut core = core(Auth::Sign, false);
     (1..=2).for_each(|sequence| write(&mut core, Instant::ZERO, sequence));
     sent(&mut core);
@@ -341,7 +350,7 @@ fn a_long_reply_that_its_sender_keeps_back_is_asked_for_at_once_and_alone() {
 }
 
 #[test]
-fn a_fast_read_asks_all_and_needs_a_strong_quorum_and_so_do_writes_then() {
+fn with_fast_reads_both_reads_and_writes_need_2f_plus_1_equal_replies() {
     let mut core = core(Auth::Sign, true);
     read(&mut core, Instant::ZERO, 1);
     assert_eq!(sent(&mut core), [1, 2, 3, 4].map(|to| (to, FAST_READS, 1, 0, 0, false)));
@@ -385,7 +394,7 @@ fn without_fast_reads_a_read_is_ordered_from_the_start_and_f_plus_one_are_enough
 }
 
 #[test]
-fn a_window_of_batches_is_the_most_that_is_under_way() {
+fn at_most_a_window_of_batches_is_in_flight() {
     let mut core = core(Auth::Sign, false);
     for sequence in 1..=WINDOW as u64 {
         assert!(core.has_room());
@@ -442,9 +451,10 @@ fn a_reply_of_another_epoch_does_not_count_but_triggers_a_certificate_request() 
     assert_eq!((answers(&mut core).len(), core.counters().of_other_epochs), (1, 4));
 }
 
-/// The group's latency rises to half a second at some point.
+/// The group's latency is half a second, five times `RETRY`. `again` counts the resends after each write,
+/// which must stop once the client has adapted its timeout.
 #[test]
-fn a_group_that_has_become_slow_is_soon_asked_once() {
+fn resends_stop_once_the_client_has_adapted_to_a_slow_group() {
     let slow = 5 * RETRY;
     let mut core = core(Auth::Sign, false);
     let mut again = Vec::new();

@@ -1,4 +1,8 @@
 //! Tests the ordering of replies with fixed scenarios, and with random ones against a simple model.
+//!
+//! Each connection has a queue of *plans*, which say where its next replies come from: a *range* of commands
+//! in a write or read batch, or a local reply. `Order::line` is a connection's sending state, and its `Flow`
+//! holds the counters that its session reads.
 
 use super::*;
 use crate::replies::outbox::{COPIED_BYTES_MAX, SEND_BYTES_MAX};
@@ -50,6 +54,7 @@ fn outgoing(order: &mut Order, conn_id: u32) -> String {
     String::from_utf8(bytes).unwrap()
 }
 
+/// Completes the connection's outstanding send, which had `bytes` bytes.
 fn sent(order: &mut Order, conn_id: u32, bytes: usize) {
     let counted = order.line(conn_id).unwrap().sent(bytes as u64);
     order.sent(counted);
@@ -74,7 +79,7 @@ fn replies_leave_in_the_order_of_the_connection_whatever_is_answered_first() {
 }
 
 #[test]
-fn one_send_at_a_time_and_the_rest_in_the_next() {
+fn replies_that_arrive_during_a_send_wait_for_the_next_send() {
     let (mut order, flows) = order(1);
     order.plan(FIRST, local("one "));
     assert_eq!(outgoing(&mut order, FIRST), "one ");

@@ -1,4 +1,8 @@
 //! Tests logins, permissions and quotas on one connection. The test plays the part of the store.
+//!
+//! A node that is not sure that its table of users is current first sends a *probe*, the internal read
+//! `USERS`, and the client's command waits. An empty result of `ask` means that the command waits. The tests
+//! then pass it in again, as the front end would.
 
 use crate::options::{Options, Passwordless};
 use crate::replies::plan::Dropped;
@@ -31,6 +35,7 @@ fn starting() -> Client {
     client
 }
 
+/// Submits the open batches, and returns the commands in them.
 fn sent(client: &mut Client) -> Vec<Op> {
     client.leave();
     let bodies = client.requests.drain(..).map(|request| match request {
@@ -41,6 +46,8 @@ fn sent(client: &mut Client) -> Vec<Op> {
     bodies.flat_map(|body| Reader::new(&body).map(|command| command.op).collect::<Vec<_>>()).collect()
 }
 
+/// Asserts that only a probe was sent, and answers it. `Dropped` is an outcome that goes to the session and
+/// not to the client.
 fn answer_probe(client: &mut Client, outcome: Dropped) {
     assert_eq!(sent(client), [Op::Users]);
     *client.session.flow.dropped() = Some(outcome);
@@ -187,7 +194,9 @@ fn a_certificate_logs_in_only_a_user_that_is_on() {
 #[test]
 fn a_user_without_a_password_logs_in_only_from_loopback_or_by_certificate() {
     use Passwordless::{Anyone, CertifiedAsDefault, Loopback};
-    // Whether the connection begins as `default`, and whether it may become `app`.
+    // Each row has the policy for users without a password, the client's address, the name in its
+    // certificate, and two results: whether the connection begins as `default`, and whether it may become
+    // `app`.
     for (passwordless, peer, certificate, expected) in [
         (Loopback, "192.0.2.1:5", None, [false, false]),
         (Loopback, "", None, [false, false]),
@@ -210,6 +219,8 @@ fn a_user_without_a_password_logs_in_only_from_loopback_or_by_certificate() {
     }
 }
 
+/// With restricted key patterns, `KEYS` must be preceded by a `SCOPE` command, which gives the store the
+/// user's rules.
 #[test]
 fn only_commands_that_reach_beyond_their_keys_carry_the_rules() {
     let mut client = Client::new();
@@ -262,6 +273,7 @@ fn a_connection_over_its_quota_is_refused_and_then_paused() {
     assert_eq!(client.ask("PING"), "+PONG\r\n");
 }
 
+/// Each row has a key pattern, and whether it covers the prefix `a:`.
 #[test]
 fn a_pattern_covers_a_prefix_only_if_it_matches_every_key_with_it() {
     for (pattern, covers) in [
@@ -299,7 +311,8 @@ fn rules_survive_their_stored_form_and_any_bytes_are_rules_or_errors() {
     }
 }
 
-/// A node that installs a snapshot, and a native client, can miss the table in which the name was free.
+/// A user is deleted and created again. A node that installs a snapshot, and a native client, can miss the
+/// table in which the name was free. The *meter* counts a user's consumption of its quotas.
 #[test]
 fn a_recreated_user_gets_neither_the_queued_writes_nor_the_meter_of_the_deleted_one() {
     let users = crate::Users::default();

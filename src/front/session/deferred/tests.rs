@@ -1,4 +1,9 @@
-//! Queued writes and the staleness of reads, at a session without sockets.
+//! Tests deferred writes and the reported staleness of reads, on a session without sockets.
+//!
+//! After `CLIENT WRITEMODE DEFERRED`, a node that is cut off from a quorum queues writes for later, and
+//! replies with a receipt. `set_side` simulates a network split or its end, and `set_queued` reports writes
+//! in the queue. An empty result of `ask` means that the command waits, and one that begins with `Write` that
+//! it went into a batch.
 
 use crate::session::Stop;
 use crate::session::groups::FIRST;
@@ -20,6 +25,7 @@ fn deferring() -> (Client, Receiver<Request>) {
     (client, requests)
 }
 
+/// Submits the open batches, and marks all commands as answered.
 fn answer_all(client: &mut Client) {
     client.leave();
     client.session.flow.set_answered(client.session.output.planned);
@@ -47,6 +53,7 @@ fn a_write_is_queued_only_if_it_could_fail_or_overtake_and_waits_for_the_queue()
     assert!(client.ask("RESET\r\nSET a 3").starts_with("+RESET\r\nWrite"));
 }
 
+/// Each row has commands and a part of the expected error.
 #[test]
 fn what_cannot_be_queued_is_refused() {
     let (mut client, requests) = deferring();
@@ -79,6 +86,8 @@ fn what_cannot_be_queued_is_refused() {
     assert!(requests.try_recv().is_err() && client.requests.is_empty());
 }
 
+/// `staleness` reads in a mode, optionally counts a fallback to stale data, and returns the reply to
+/// `CLIENT STALENESS`: milliseconds, or nil if they are unknown.
 #[test]
 fn the_staleness_is_zero_unless_a_read_may_have_fallen_back() {
     let mut client = Client::new();

@@ -110,7 +110,7 @@ fn without_the_password_only_login_commands_are_accepted() {
 }
 
 #[test]
-fn hello_decides_the_version_of_what_follows_and_of_itself() {
+fn hello_sets_the_protocol_version_of_its_own_and_later_replies() {
     let mut client = Client::new();
     assert!(client.ask("HELLO").starts_with("*14\r\n"));
     assert!(client.ask("HELLO 3").starts_with("%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n"));
@@ -215,7 +215,7 @@ fn the_topology_names_every_node_once_and_the_leader_first() {
 }
 
 #[test]
-fn client_list_shows_who_asks() {
+fn client_list_shows_the_calling_connection() {
     let mut client = Client::new();
     client.ask("CLIENT SETNAME bob");
     let list = client.ask("CLIENT LIST");
@@ -272,6 +272,7 @@ fn each_reply_is_one_frame_in_both_versions() {
     }
 }
 
+/// Each row has a command and a part of its expected reply.
 #[test]
 fn subcommands_are_described_and_rules_about_them_are_checked() {
     let mut client = Client::new();

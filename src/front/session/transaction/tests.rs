@@ -18,7 +18,7 @@ use quorate_runtime::io::Fd;
 
 const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.\r\n";
 
-/// The commands of each submitted batch.
+/// Submits the open batches, and returns the commands of each.
 fn batches(client: &mut Client) -> Vec<Vec<Op>> {
     client.leave();
     let ops = |request: Demand| match request {
@@ -31,6 +31,7 @@ fn batches(client: &mut Client) -> Vec<Vec<Op>> {
     client.requests.drain(..).map(ops).collect()
 }
 
+/// A `SET` with a value of this many bytes.
 fn set(bytes: usize) -> String {
     format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${bytes}\r\n{}", "v".repeat(bytes))
 }
@@ -56,6 +57,7 @@ fn exec_that_must_wait_for_an_earlier_read_keeps_its_commands() {
     assert_eq!(batches(&mut client), [[Op::Exec]]);
 }
 
+/// Clients are served only from feature level 5 (`MINIMUM`) on.
 #[test]
 fn below_the_minimum_level_no_command_enters_the_log() {
     let mut client = Client::new();
@@ -87,6 +89,8 @@ fn a_transaction_that_begins_while_the_node_loads_runs_whole_or_not_at_all() {
     assert!(batches(&mut client).is_empty());
 }
 
+/// A *token* ties an `EXEC` to its `WATCH`, and 0 means none. After a refused `WATCH`, the `EXEC` must carry
+/// a token that the store does not know, so that it fails.
 #[test]
 fn after_a_refused_watch_exec_names_a_watch_that_the_store_does_not_have() {
     let mut client = Client::new();
@@ -100,6 +104,8 @@ fn after_a_refused_watch_exec_names_a_watch_that_the_store_does_not_have() {
     assert_ne!(Ticket::decode(exec.args().next().unwrap()).unwrap().token, 0);
 }
 
+/// Each row has the outcomes of two `WATCH` commands, and whether the `EXEC` then carries the token of the
+/// second.
 #[test]
 fn exec_waits_for_its_watch_and_does_not_use_one_with_an_unknown_outcome() {
     let (mut client, mut order) = (Client::new(), Order::new());

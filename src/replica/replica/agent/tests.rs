@@ -1,4 +1,5 @@
-//! Tests of the replica agent, mostly with full rings.
+//! Tests the replica agent, which drives a shard's protocol cores: its shutdown, full rings, pauses of its
+//! thread, and long commands. `Keep` is a request to the snapshot manager, and `Kept` is its result.
 
 use super::*;
 use crate::apply::group_tests::directory;
@@ -89,7 +90,8 @@ fn agent(shard: Shard<Engine>, ports: Ports, observed: ObservedState, status: Re
     ReplicaAgent::new(shard, ports, observed, status, node)
 }
 
-/// A group of one waits only for its log.
+/// With a *volatile* log, a record counts before it is durable. The group has one member, so a commit waits
+/// only for the log.
 #[test]
 fn volatile_records_count_immediately_but_a_graceful_shutdown_waits_for_them() {
     for is_volatile in [false, true] {
@@ -133,6 +135,8 @@ fn snapshot_manager_results_are_taken_while_its_requests_wait() {
     assert!(KEEPS_WAITING_MAX < agent.waiting.keeps.len(), "no errand was lost");
 }
 
+/// `resume` reports that the thread was paused, which extends the timeouts of requests. A write survives
+/// several pauses of 3 s, but fails in the end.
 #[test]
 fn requests_outlast_pauses_but_not_an_endless_series() {
     let (mut shard, mut effects) = (shard(3), Effects::default());
@@ -152,6 +156,8 @@ fn requests_outlast_pauses_but_not_an_endless_series() {
     assert!(matches!(effects.answers[..], [Answer::WriteFailed { .. }]));
 }
 
+/// A slow command such as `COPY` is held back for a turn, so that the commit can be announced before applying
+/// it blocks the thread.
 #[test]
 fn a_long_command_reaches_the_store_one_turn_after_its_commit() {
     use quorate_resp::{Op, batch::encode};

@@ -1,4 +1,8 @@
-//! Snapshots of a real store, packed into files and read back.
+//! Tests the format of snapshot files: snapshots of a real store are compressed into files and read back.
+//!
+//! A file is either a full snapshot or a *delta*, which has only the changes since its *base*, the previous
+//! file. A *chain* is a full snapshot with its deltas, and `Reader::parts` lists its files, newest first. A
+//! *sweep* deletes the files that are no longer needed.
 
 use super::*;
 use crate::snapshot_files::{path_of, survey, sweep};
@@ -17,6 +21,7 @@ struct Bench {
     scratch: Scratch,
     store: Store,
     random: Prng,
+    /// What the encoder remembers of the previous snapshot, to make a delta.
     baseline: Option<Rc<Baseline>>,
 }
 
@@ -151,6 +156,7 @@ fn a_sweep_keeps_the_bases_of_the_snapshots_that_it_keeps() {
     assert_eq!(slots, [2003, 2002, 2001]);
 }
 
+/// The snapshot of another kind of state machine is opaque, so no delta can be made from it.
 #[test]
 fn the_snapshot_of_another_machine_is_compressed_and_is_no_base() {
     let (scratch, id) =

@@ -1,5 +1,8 @@
-//! Tests of the comparison of state digests, with replicas that exchange them over a network that the test
+//! Tests the comparison of state digests, with replicas that exchange them over a network that the test
 //! controls.
+//!
+//! Each replica's `Rounds` reaches a verdict on its own state: `Diverged` if a quorum has another state,
+//! `Disputed` if replicas differ and no quorum decides, and otherwise `Sound`.
 
 use super::message::Message;
 use super::rounds::{Effect, Participants, Rounds, Turn, Verdict};
@@ -37,6 +40,7 @@ impl Net {
         });
         sends.flatten().collect()
     }
+    /// Gives a replica an input, and delivers all messages that follow from it.
     fn run(&mut self, node: u8, input: impl FnOnce(&mut Rounds, &mut Turn)) {
         let mut queue = VecDeque::from(self.step(node, input));
         while let Some((from, to, Message::Digest { slot, digest, wants_reply, .. })) = queue.pop_front() {
@@ -91,6 +95,8 @@ fn a_state_is_compared_once_and_the_next_no_sooner_than_the_interval() {
     assert!(net.replicas.iter().all(|rounds| rounds.deadline().is_none()));
 }
 
+/// Each row has the replicas' states (see `idle_at`), the number of voters, the quorum, and each replica's
+/// expected verdict.
 #[test]
 fn the_verdict_needs_a_quorum_of_voters() {
     for (states, voters, quorum, expected) in [
@@ -141,6 +147,9 @@ fn a_restarted_replica_asks_until_it_is_answered_and_is_sound_only_once_it_agree
     assert_eq!(net.verdicts()[2], Diverged);
 }
 
+/// Replica 2 is a *copy*: it has installed an unverified snapshot, and so shares any error of its source.
+/// Each row has the states at slot 5, which may confirm the copy, the states at slot 6, and the expected
+/// verdicts.
 #[test]
 fn a_copy_helps_to_outvote_an_independent_replica_only_after_it_was_confirmed() {
     for (before, states, expected) in [

@@ -1,4 +1,5 @@
-//! Tests of the two production backends.
+//! Tests the control plane's async environment (tasks, channels, timers and HTTP) on both production
+//! backends: the executor of `block_on`, and glommio where io_uring is in use.
 
 use super::*;
 use futures_lite::AsyncReadExt;

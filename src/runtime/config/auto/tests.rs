@@ -1,5 +1,8 @@
-//! Tests of the choice of threads on described machines, and of reading such descriptions from fake `/sys`
-//! and `/proc` trees.
+//! Tests the automatic choice of threads and CPUs on made-up machines, and the reading of a machine's
+//! topology from fake `/sys` and `/proc` trees.
+//!
+//! Expected choices are strings. "3 on 1-3" means three threads per shard, pinned to CPUs 1 to 3, and "2
+//! unpinned" means two threads per shard without pinning.
 
 use super::*;
 use crate::config::cores::Cores;
@@ -36,6 +39,8 @@ fn chosen(machine: &Machine, shards: usize) -> String {
     short(choose(machine, &Request::new(shards)))
 }
 
+/// Each row has the machine (NUMA nodes, cores per node, hyperthreads per core), the number of shards, and
+/// the expected choice.
 #[test]
 fn a_whole_host_gives_each_thread_a_core_and_keeps_some_for_the_system() {
     for (machine, shards, expected) in [
@@ -87,6 +92,8 @@ fn every_host_of_up_to_128_cpus_gets_a_sound_choice() {
     }
 }
 
+/// Each row has the affinity mask, the CPU quota in thousandths of a CPU, whether the process runs in a
+/// container, and the expected choice.
 #[test]
 fn threads_are_pinned_only_to_cpus_that_the_process_owns() {
     for (allowed, quota_millis, is_container, expected) in [

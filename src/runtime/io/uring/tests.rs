@@ -1,4 +1,9 @@
-//! Tests the driver against the real kernel. They wait for conditions, never for a fixed time.
+//! Tests the io_uring driver against the real kernel. The tests wait for conditions, never for a fixed time.
+//!
+//! Each operation is submitted with a `Token`, which its completions carry. `reap` collects completions
+//! without waiting, `park` sleeps until there may be some, and the *doorbell* wakes a parked driver from
+//! another thread. A *held* write is one whose submission the driver delays, so that it shares a system call
+//! with later requests.
 
 use super::*;
 use crate::io::driver::Outcome;
@@ -27,32 +32,32 @@ fn small() -> UringOptions {
 }
 
 /// A driver, and the completions that the test has not asked for yet.
-struct Bench {
+struct TestDriver {
     driver: Uring,
     seen: Vec<Completion>,
 }
 
-impl Bench {
-    fn new(options: UringOptions) -> Bench {
-        Bench { driver: Uring::new(options).unwrap(), seen: Vec::new() }
+impl TestDriver {
+    fn new(options: UringOptions) -> TestDriver {
+        TestDriver { driver: Uring::new(options).unwrap(), seen: Vec::new() }
     }
 }
 
-impl std::ops::Deref for Bench {
+impl std::ops::Deref for TestDriver {
     type Target = Uring;
     fn deref(&self) -> &Uring {
         &self.driver
     }
 }
 
-impl std::ops::DerefMut for Bench {
+impl std::ops::DerefMut for TestDriver {
     fn deref_mut(&mut self) -> &mut Uring {
         &mut self.driver
     }
 }
 
 /// Runs the driver until a completion with the token `wanted` arrives.
-fn next(bench: &mut Bench, wanted: Token) -> Completion {
+fn next(bench: &mut TestDriver, wanted: Token) -> Completion {
     loop {
         if let Some(index) = bench.seen.iter().position(|completion| completion.token == wanted) {
             return bench.seen.remove(index);
@@ -62,21 +67,21 @@ fn next(bench: &mut Bench, wanted: Token) -> Completion {
     }
 }
 
-fn listening(options: UringOptions) -> (Bench, Fd, String) {
-    let mut driver = Bench::new(options);
+fn listening(options: UringOptions) -> (TestDriver, Fd, String) {
+    let mut driver = TestDriver::new(options);
     let listener = driver.listen("127.0.0.1:0").unwrap();
     let address = driver.local_address(listener).unwrap();
     (driver, listener, address)
 }
 
-fn accepted(driver: &mut Bench) -> Fd {
+fn accepted(driver: &mut TestDriver) -> Fd {
     match next(driver, LISTEN).outcome {
         Outcome::Accepted(fd) => fd,
-        other => panic!("{}", say(&other)),
+        other => panic!("{}", describe(&other)),
     }
 }
 
-fn say(outcome: &Outcome) -> String {
+fn describe(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Accepted(fd) => format!("accepted {fd:?}"),
         Outcome::Connected(fd) => format!("connected {fd:?}"),
@@ -91,7 +96,7 @@ fn say(outcome: &Outcome) -> String {
 }
 
 /// A single-threaded echo server that runs until `connections` connections have closed.
-fn echo(mut driver: Bench, listener: Fd, connections: usize) -> Counters {
+fn echo(mut driver: TestDriver, listener: Fd, connections: usize) -> Counters {
     driver.submit(Op::Accept { listener }, LISTEN);
     let (mut open, mut closed) = (HashMap::new(), 0);
     let mut out = Vec::new();
@@ -115,7 +120,7 @@ fn echo(mut driver: Bench, listener: Fd, connections: usize) -> Counters {
                     driver.submit(Op::Close { fd }, token(0));
                     closed += 1;
                 }
-                other => panic!("{}", say(&other)),
+                other => panic!("{}", describe(&other)),
             }
         }
         let mut work = 0;
@@ -165,7 +170,7 @@ fn echo_works_over_tcp() {
 fn echo_works_over_a_unix_socket() {
     let scratch = Scratch::new("echo");
     let path = scratch.path().join("sock");
-    let mut driver = Bench::new(small());
+    let mut driver = TestDriver::new(small());
     let listener = driver.listen(path.to_str().unwrap()).unwrap();
     assert_eq!(driver.local_address(listener).unwrap(), path.to_str().unwrap());
     let client = std::thread::spawn(move || {
@@ -215,7 +220,7 @@ fn a_socket_whose_bytes_never_end_starves_no_other() {
 }
 
 /// Returns a listening driver, one accepted connection, and that connection's client side.
-fn connected(options: UringOptions) -> (Bench, Fd, TcpStream) {
+fn connected(options: UringOptions) -> (TestDriver, Fd, TcpStream) {
     let (mut driver, listener, address) = listening(options);
     driver.submit(Op::Accept { listener }, LISTEN);
     let client = TcpStream::connect(address).unwrap();
@@ -225,7 +230,7 @@ fn connected(options: UringOptions) -> (Bench, Fd, TcpStream) {
 }
 
 /// Receives until `count` bytes have arrived for the token `name`.
-fn take(driver: &mut Bench, name: Token, count: usize) -> Vec<u8> {
+fn take(driver: &mut TestDriver, name: Token, count: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     while bytes.len() < count {
         match next(driver, name).outcome {
@@ -233,7 +238,7 @@ fn take(driver: &mut Bench, name: Token, count: usize) -> Vec<u8> {
                 bytes.extend_from_slice(driver.received(buffer, len));
                 driver.recycle(buffer);
             }
-            other => panic!("{}", say(&other)),
+            other => panic!("{}", describe(&other)),
         }
     }
     bytes
@@ -255,7 +260,7 @@ fn a_receive_without_a_buffer_resumes_when_one_is_recycled() {
     loop {
         for completion in held.drain(..) {
             let Outcome::Received { buffer, len } = completion.outcome else {
-                panic!("{}", say(&completion.outcome))
+                panic!("{}", describe(&completion.outcome))
             };
             back.extend_from_slice(driver.received(buffer, len));
             driver.recycle(buffer);
@@ -277,7 +282,11 @@ fn a_half_closed_connection_can_still_be_answered() {
     client.shutdown(Shutdown::Write).unwrap();
     assert_eq!(take(&mut driver, token(1), 8), b"question");
     let end = next(&mut driver, token(1));
-    assert!(end.last && matches!(end.outcome, Outcome::Closed { stopped: false }), "{}", say(&end.outcome));
+    assert!(
+        end.last && matches!(end.outcome, Outcome::Closed { stopped: false }),
+        "{}",
+        describe(&end.outcome)
+    );
     let parts = vec![Bytes::from_static(b"ans"), Bytes::new(), Bytes::from_static(b"wer")];
     driver.submit(Op::Send { fd, parts }, token(2));
     assert!(matches!(next(&mut driver, token(2)).outcome, Outcome::Sent { bytes: 6, .. }));
@@ -302,14 +311,18 @@ fn a_large_send_waits_for_a_slow_reader_and_arrives_whole() {
     assert!(out.is_empty(), "nobody has read yet");
     driver.submit(Op::Send { fd, parts: vec![Bytes::from_static(b"x")] }, token(3));
     let second = next(&mut driver, token(3));
-    assert!(matches!(second.outcome, Outcome::Failed { .. }), "one send a socket: {}", say(&second.outcome));
+    assert!(
+        matches!(second.outcome, Outcome::Failed { .. }),
+        "one send a socket: {}",
+        describe(&second.outcome)
+    );
     let reader = std::thread::spawn(move || {
         let mut back = vec![0; 24 << 20];
         client.read_exact(&mut back).unwrap();
         back
     });
     let done = next(&mut driver, token(2));
-    let Outcome::Sent { bytes, parts } = done.outcome else { panic!("{}", say(&done.outcome)) };
+    let Outcome::Sent { bytes, parts } = done.outcome else { panic!("{}", describe(&done.outcome)) };
     assert_eq!((bytes, parts.len()), (sent.len(), 0));
     assert!(reader.join().unwrap() == sent);
 }
@@ -330,7 +343,11 @@ fn a_stopped_receive_leaves_bytes_to_the_next_one() {
     assert_eq!(take(&mut driver, token(1), 5), b"first");
     driver.submit(Op::StopReceive { fd }, token(0));
     let end = next(&mut driver, token(1));
-    assert!(end.last && matches!(end.outcome, Outcome::Closed { stopped: true }), "{}", say(&end.outcome));
+    assert!(
+        end.last && matches!(end.outcome, Outcome::Closed { stopped: true }),
+        "{}",
+        describe(&end.outcome)
+    );
     client.write_all(b"second").unwrap();
     driver.submit(Op::Receive { fd }, token(3));
     assert_eq!(take(&mut driver, token(3), 6), b"second");
@@ -357,7 +374,7 @@ fn a_receive_that_waits_for_a_buffer_can_be_stopped_and_closed() {
             Outcome::Failed { error, .. } => {
                 assert_eq!((stop, error.kind()), (false, io::ErrorKind::ConnectionAborted))
             }
-            other => panic!("{}", say(&other)),
+            other => panic!("{}", describe(&other)),
         }
     }
 }
@@ -374,7 +391,7 @@ fn closing_ends_outstanding_operations_and_invalidates_the_fd() {
     driver.submit(Op::Close { fd }, token(0));
     let mut ended = [next(&mut driver, token(1)), next(&mut driver, token(2))];
     for end in &mut ended {
-        let Outcome::Failed { error, .. } = &end.outcome else { panic!("{}", say(&end.outcome)) };
+        let Outcome::Failed { error, .. } = &end.outcome else { panic!("{}", describe(&end.outcome)) };
         assert!(end.last);
         assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     }
@@ -410,7 +427,7 @@ fn bytes_for_a_closed_socket_never_reach_the_next_one() {
         }
         assert!(driver.seen.is_empty());
         for completion in seen {
-            assert_eq!(completion.token, token(round), "{}", say(&completion.outcome));
+            assert_eq!(completion.token, token(round), "{}", describe(&completion.outcome));
             if let Outcome::Received { buffer, .. } = completion.outcome {
                 driver.recycle(buffer);
             }
@@ -424,7 +441,7 @@ fn a_listener_can_be_closed() {
     driver.submit(Op::Accept { listener }, LISTEN);
     driver.submit(Op::Close { fd: listener }, token(0));
     let end = next(&mut driver, LISTEN);
-    assert!(end.last && matches!(end.outcome, Outcome::Failed { .. }), "{}", say(&end.outcome));
+    assert!(end.last && matches!(end.outcome, Outcome::Failed { .. }), "{}", describe(&end.outcome));
     assert_eq!(TcpStream::connect(address).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
 }
 
@@ -440,11 +457,11 @@ fn a_refused_connection_and_a_bad_address_fail() {
     for (index, address) in absent.into_iter().enumerate() {
         driver.submit(Op::Connect { address }, token(10 + index as u64));
         let end = next(&mut driver, token(10 + index as u64));
-        assert!(matches!(end.outcome, Outcome::Failed { .. }), "{}", say(&end.outcome));
+        assert!(matches!(end.outcome, Outcome::Failed { .. }), "{}", describe(&end.outcome));
     }
 }
 
-fn write_and_read_back(driver: &mut Bench, file: FileId, blocks: usize) {
+fn write_and_read_back(driver: &mut TestDriver, file: FileId, blocks: usize) {
     let mut buffer = driver.buffer(blocks * 4096);
     let registered = buffer.registered.is_some();
     let bytes = pattern(blocks * 4096, 13);
@@ -452,13 +469,13 @@ fn write_and_read_back(driver: &mut Bench, file: FileId, blocks: usize) {
     buffer.len = bytes.len();
     driver.submit(Op::Write { file, offset: 8192, buffer, durable: true }, token(1));
     let done = next(driver, token(1));
-    let Outcome::Written(buffer) = done.outcome else { panic!("{}", say(&done.outcome)) };
+    let Outcome::Written(buffer) = done.outcome else { panic!("{}", describe(&done.outcome)) };
     assert_eq!((buffer.len, buffer.registered.is_some()), (bytes.len(), registered));
     driver.release(buffer);
     let buffer = driver.buffer(bytes.len() + 8192);
     driver.submit(Op::Read { file, offset: 8192, len: bytes.len() + 8192, buffer }, token(2));
     let done = next(driver, token(2));
-    let Outcome::Read(buffer) = done.outcome else { panic!("{}", say(&done.outcome)) };
+    let Outcome::Read(buffer) = done.outcome else { panic!("{}", describe(&done.outcome)) };
     assert!(buffer.bytes() == bytes, "fewer at the end of the file, and the same");
     driver.release(buffer);
 }
@@ -466,7 +483,7 @@ fn write_and_read_back(driver: &mut Bench, file: FileId, blocks: usize) {
 #[test]
 fn durable_writes_are_read_back() {
     let scratch = Scratch::new("files");
-    let mut driver = Bench::new(small());
+    let mut driver = TestDriver::new(small());
     for (name, direct) in [("direct", true), ("buffered", false)] {
         let options = OpenOptions { create: true, write: true, direct };
         let file = driver.open(&scratch.path().join(name), options).unwrap();
@@ -485,7 +502,7 @@ fn durable_writes_are_read_back() {
 #[test]
 fn allocated_space_reads_as_zeros() {
     let scratch = Scratch::new("space");
-    let mut driver = Bench::new(small());
+    let mut driver = TestDriver::new(small());
     let options = OpenOptions { create: true, write: true, direct: false };
     let file = driver.open(&scratch.path().join("file"), options).unwrap();
     driver.submit(Op::Allocate { file, bytes: 1 << 20 }, token(1));
@@ -493,7 +510,7 @@ fn allocated_space_reads_as_zeros() {
         Outcome::Synced => assert_eq!(driver.file_len(file).unwrap(), 1 << 20),
         // Not every file system can allocate space in advance.
         Outcome::Failed { error, .. } => return assert_eq!(error.raw_os_error(), Some(libc::EOPNOTSUPP)),
-        other => panic!("{}", say(&other)),
+        other => panic!("{}", describe(&other)),
     }
     let buffer = driver.buffer(4096);
     driver.submit(Op::Read { file, offset: 8192, len: 4096, buffer }, token(2));
@@ -504,10 +521,10 @@ fn allocated_space_reads_as_zeros() {
 #[test]
 fn a_directory_is_synced_asynchronously_and_a_missing_one_fails() {
     let scratch = Scratch::new("directory");
-    let mut driver = Bench::new(small());
+    let mut driver = TestDriver::new(small());
     let made = scratch.path().join("made").parent().expect("a file lies in a directory").to_path_buf();
     driver.submit(Op::SyncDirectory { path: made }, token(1));
-    assert_eq!(say(&next(&mut driver, token(1)).outcome), "synced");
+    assert_eq!(describe(&next(&mut driver, token(1)).outcome), "synced");
     driver.submit(Op::SyncDirectory { path: scratch.path().join("nothing") }, token(2));
     let Outcome::Failed { error, .. } = next(&mut driver, token(2)).outcome else {
         panic!("it is not there")
@@ -519,7 +536,7 @@ fn a_directory_is_synced_asynchronously_and_a_missing_one_fails() {
 fn a_refused_write_gives_its_buffer_back() {
     let scratch = Scratch::new("refused");
     std::fs::write(scratch.path().join("readable"), b"x").unwrap();
-    let mut driver = Bench::new(small());
+    let mut driver = TestDriver::new(small());
     let file = driver.open(&scratch.path().join("readable"), OpenOptions::default()).unwrap();
     let mut buffer = driver.buffer(4096);
     buffer.len = 4096;
@@ -527,14 +544,15 @@ fn a_refused_write_gives_its_buffer_back() {
     driver.submit(Op::Write { file, offset: 0, buffer, durable: true }, token(1));
     let end = next(&mut driver, token(1));
     let Outcome::Failed { error, buffer: Some(buffer) } = end.outcome else {
-        panic!("{}", say(&end.outcome))
+        panic!("{}", describe(&end.outcome))
     };
     assert_eq!((error.raw_os_error(), buffer.capacity()), (Some(libc::EBADF), capacity));
 }
 
+/// Each row has a buffer size, and how many of ten such buffers are slices of the huge page.
 #[test]
 fn long_buffers_use_the_huge_page_until_it_runs_out_and_are_reused() {
-    let mut driver = Bench::new(UringOptions::NODE);
+    let mut driver = TestDriver::new(UringOptions::NODE);
     for (bytes, parts) in [(65_536, 7), (260 << 10, 7), (1028 << 10, 4)].repeat(2) {
         let buffers: Vec<Buffer> = (0..10).map(|_| driver.buffer(bytes)).collect();
         assert_eq!(buffers.iter().take_while(|buffer| buffer.memory.is_part()).count(), parts);
@@ -545,7 +563,7 @@ fn long_buffers_use_the_huge_page_until_it_runs_out_and_are_reused() {
 
 #[test]
 fn the_registered_pool_is_small_and_its_buffers_are_reused() {
-    let mut driver = Bench::new(UringOptions::NODE);
+    let mut driver = TestDriver::new(UringOptions::NODE);
     let registered = driver.capabilities().registered_bytes;
     assert!(registered < 384 * 1024);
     let buffers: Vec<Buffer> = (0..6).map(|_| driver.buffer(4096)).collect();
@@ -555,7 +573,7 @@ fn the_registered_pool_is_small_and_its_buffers_are_reused() {
     let again: Vec<Buffer> = (0..6).map(|_| driver.buffer(4096)).collect();
     assert_eq!(count(&again) * 8 * 1024, registered);
     // Another driver's buffer is written as an unregistered one.
-    let mut other = Bench::new(UringOptions::NODE);
+    let mut other = TestDriver::new(UringOptions::NODE);
     let scratch = Scratch::new("foreign");
     let file = other
         .open(&scratch.path().join("file"), OpenOptions { create: true, write: true, direct: true })
@@ -564,7 +582,7 @@ fn the_registered_pool_is_small_and_its_buffers_are_reused() {
         buffer.len = 4096;
         other.submit(Op::Write { file, offset: 0, buffer, durable: false }, token(1));
         let done = next(&mut other, token(1));
-        assert!(matches!(done.outcome, Outcome::Written(_)), "{}", say(&done.outcome));
+        assert!(matches!(done.outcome, Outcome::Written(_)), "{}", describe(&done.outcome));
     }
 }
 
@@ -648,7 +666,7 @@ fn a_write_is_held_for_one_turn_and_submitted_with_the_next_turns_messages() {
     let (mut driver, fd, mut client) = connected(small());
     let options = OpenOptions { create: true, write: true, direct: true };
     let file = driver.open(&scratch.path().join("file"), options).unwrap();
-    let write = |driver: &mut Bench, name| {
+    let write = |driver: &mut TestDriver, name| {
         let mut buffer = driver.buffer(4096);
         buffer.len = 4096;
         driver.submit(Op::Write { file, offset: 0, buffer, durable: true }, token(name));
@@ -662,7 +680,7 @@ fn a_write_is_held_for_one_turn_and_submitted_with_the_next_turns_messages() {
     let after = *driver.counters();
     assert_eq!((after.enters, after.submissions), (before.enters + 1, before.submissions + 2));
     driver.seen.append(&mut out);
-    assert_eq!(say(&next(&mut driver, token(1)).outcome), "written 4096");
+    assert_eq!(describe(&next(&mut driver, token(1)).outcome), "written 4096");
     client.read_exact(&mut [0; 4]).unwrap();
     // Without other requests, the write is submitted by the second reap, or when the driver parks.
     write(&mut driver, 3);
@@ -673,7 +691,7 @@ fn a_write_is_held_for_one_turn_and_submitted_with_the_next_turns_messages() {
     driver.seen.append(&mut out);
     next(&mut driver, token(3));
     write(&mut driver, 4);
-    assert_eq!(say(&next(&mut driver, token(4)).outcome), "written 4096");
+    assert_eq!(describe(&next(&mut driver, token(4)).outcome), "written 4096");
 }
 
 #[test]
@@ -696,7 +714,7 @@ fn a_driver_with_everything_outstanding_can_be_dropped() {
 
 #[test]
 fn the_start_line_names_mode_and_kernel() {
-    let driver = Bench::new(UringOptions::NODE);
+    let driver = TestDriver::new(UringOptions::NODE);
     let line = driver.capabilities().to_string();
     assert!(line.contains(&driver.capabilities().kernel) && line.contains("task run"), "{line}");
 }
@@ -707,7 +725,7 @@ fn a_refused_connect_cancels_no_held_write() {
         return eprintln!("left out: this tests the submission queue of io_uring");
     }
     let scratch = Scratch::new("linked");
-    let mut driver = Bench::new(UringOptions::NODE);
+    let mut driver = TestDriver::new(UringOptions::NODE);
     let options = OpenOptions { create: true, write: true, direct: true };
     let file = driver.open(&scratch.path().join("file"), options).unwrap();
     let address = scratch.path().join("nobody").to_str().unwrap().to_string();
@@ -719,14 +737,18 @@ fn a_refused_connect_cancels_no_held_write() {
         driver.submit(Op::Write { file, offset: 0, buffer, durable: true }, token(1));
         (0..before).for_each(|_| driver.push(opcode::Nop::new().build().user_data(IGNORED)));
         driver.submit(Op::Connect { address: address.clone() }, token(2));
-        assert_eq!(say(&next(&mut driver, token(1)).outcome), "written 4096", "behind {before} requests");
-        let refused = say(&next(&mut driver, token(2)).outcome);
+        assert_eq!(
+            describe(&next(&mut driver, token(1)).outcome),
+            "written 4096",
+            "behind {before} requests"
+        );
+        let refused = describe(&next(&mut driver, token(2)).outcome);
         assert!(refused.contains("No such file"), "{refused}");
     }
 }
 
 /// Echoes for more clients than there are buffers.
-fn echo_for_many(mut driver: Bench) {
+fn echo_for_many(mut driver: TestDriver) {
     let listener = driver.listen("127.0.0.1:0").unwrap();
     let address = &driver.local_address(listener).unwrap();
     std::thread::scope(|scope| {
@@ -740,8 +762,8 @@ fn echo_for_many(mut driver: Bench) {
     });
 }
 
-fn accelerated(wanted: Acceleration) -> Bench {
-    Bench { driver: Uring::accelerated(small(), wanted).unwrap(), seen: Vec::new() }
+fn accelerated(wanted: Acceleration) -> TestDriver {
+    TestDriver { driver: Uring::accelerated(small(), wanted).unwrap(), seen: Vec::new() }
 }
 
 #[test]
@@ -786,7 +808,7 @@ fn a_zero_copy_send_releases_its_buffer_and_a_unix_socket_gets_a_copy() {
 #[test]
 fn receives_work_without_bundles_and_without_multishot() {
     for multishot in [true, false] {
-        let mut driver = Bench::new(UringOptions { receive_bundles: false, ..small() });
+        let mut driver = TestDriver::new(UringOptions { receive_bundles: false, ..small() });
         assert!(!driver.capabilities().bundles);
         driver.capabilities.multishot_receive &= multishot;
         echo_for_many(driver);
@@ -823,7 +845,7 @@ fn a_kernel_that_refuses_buffer_rings_gets_provided_buffers() {
     let refused = std::thread::spawn(|| {
         refuse_buffer_rings();
         for multishot in [true, false] {
-            let mut driver = Bench::new(small());
+            let mut driver = TestDriver::new(small());
             let Capabilities { buffer_ring, bundles, .. } = *driver.capabilities();
             assert!(!buffer_ring && !bundles);
             assert!(driver.capabilities().to_string().contains("provided buffers"));

@@ -1,5 +1,10 @@
-//! Tests the log's archive, which holds the records that were still needed when their segment was released:
-//! crashes, damage, random runs against the model, and the fixture of its format.
+//! Tests the log's *archive* under crashes, damage and random runs, and against the fixture of its format.
+//!
+//! *Rewriting* copies the records that are still needed from the oldest segment (log file) to the archive.
+//! *Compacting* the archive moves its live records to the other of its two files, and begins its next
+//! *epoch*. Either is a *job*. A `World` is a log on an in-memory disk, with the history of its records.
+//! Group 1 is kept busy, while `IDLE`, `STALLED` and `DROPPED` write little. A record's `place` is its slot,
+//! and a `Floor` record compacts a group's log.
 
 use super::groups::{DROPPED, IDLE, STALLED};
 use super::*;
@@ -21,7 +26,7 @@ impl World {
         crash(&mut copy.disk.borrow_mut());
         (copy.options, copy.history) = (self.options.clone(), self.history.clone());
         copy.before = self.durable();
-        copy.restart();
+        copy.restart_and_check();
         copy
     }
 }
@@ -31,7 +36,7 @@ impl World {
 fn a_crash_at_any_operation_of_rewriting_and_compaction_loses_nothing() {
     let mut world = World::new();
     world.push_quiet_groups();
-    world.hold();
+    world.hold_completions();
     let (mut points, mut rounds, mut was_rewriting) = (0, 0, false);
     while world.log.archive.epoch_stated < 3 {
         if world.is_at_rest() {
@@ -47,8 +52,8 @@ fn a_crash_at_any_operation_of_rewriting_and_compaction_loses_nothing() {
             world.entry(STALLED, 5, 100);
         }
         world.step();
-        // // A job's result is committed by the first batch after it, so the crash points continue until that
-        // is written.
+        // A job's result is committed by the first batch after it, so the crash points continue until that
+        // batch is written.
         was_rewriting = world.log.is_rewriting() || (was_rewriting && !world.log.is_quiet());
         if was_rewriting {
             let mut prng = Prng::from_seed(points);
@@ -56,7 +61,7 @@ fn a_crash_at_any_operation_of_rewriting_and_compaction_loses_nothing() {
             world.crashed(|disk| disk.lose_power(&mut |_| Survival::Old));
             world.crashed(|disk| disk.lose_power(&mut |_| fates[prng.below(3) as usize]));
             // The next incarnation continues from there.
-            world.crashed(|disk| disk.kill(&mut |_| true)).restart_whole();
+            world.crashed(|disk| disk.kill(&mut |_| true)).restart_without_loss();
             points += 1;
         }
         if 0 < world.driver.outstanding() {
@@ -98,13 +103,13 @@ fn an_old_copy_of_the_archive_and_the_archive_of_another_shard_are_refused() {
     let old = world.disk.borrow().content(&archive_file()).unwrap().to_vec();
     let mut other = World::with(Options { shard: 1, ..options(1) });
     other.push_quiet_groups();
-    other.busy(8);
+    other.run_busy_rounds(8);
     other.disk.borrow_mut().tamper(&archive_file(), &mut |bytes| bytes.clone_from(&old));
     assert!(matches!(other.recover(), Err(LogError::Foreign { found_shard: 0, expected_shard: 1, .. })));
 
     while world.log.archive.epoch_stated < 3 {
         (2..=4).for_each(|place| world.entry(STALLED, place, 11_000));
-        world.busy(9);
+        world.run_busy_rounds(9);
     }
     assert_eq!(world.log.archive.committed.epoch, 3);
     world.disk.borrow_mut().tamper(&archive_file(), &mut |bytes| bytes[..old.len()].copy_from_slice(&old));
@@ -124,9 +129,9 @@ fn an_abandoned_batch_does_not_hide_a_lost_write() {
     }
     world.lose_power(|_| Survival::Old);
     let abandoned = world.disk.borrow().content(&archive_file()).unwrap().to_vec();
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.log.archive_bytes(), 0);
-    world.busy(2);
+    world.run_busy_rounds(2);
     assert_eq!(world.log.archive_bytes(), abandoned.len() as u64);
     world.disk.borrow_mut().tamper(&archive_file(), &mut |bytes| bytes.clone_from(&abandoned));
     assert!(matches!(world.recover(), Err(LogError::Damaged { offset: 4096, .. })));
@@ -141,7 +146,7 @@ fn damage_that_rewriting_or_a_fetch_meets_stops_the_log() {
     };
     let mut world = World::new();
     world.push_quiet_groups();
-    world.rest();
+    world.run_until_idle();
     let expected = flip(&world, &file(1));
     (0..8).for_each(|_| world.push_busy_round());
     (0..200).for_each(|_| world.step());
@@ -157,7 +162,7 @@ fn damage_that_rewriting_or_a_fetch_meets_stops_the_log() {
 
 /// Appends a random record of a group that is mostly idle. Even groups have entries, odd ones notes and values.
 fn push_random(world: &mut World, prng: &mut Prng) {
-    let states = fold(&world.history);
+    let states = model_states(&world.history);
     let dropped = |id: &GroupId| world.history.iter().any(|r| r.group == *id && r.kind == RecordKind::Drop);
     let group = (2..).map(GroupId).filter(|id| !dropped(id)).nth(prng.below(5) as usize).unwrap();
     let state = states.get(&group).cloned().unwrap_or_default();
@@ -194,7 +199,7 @@ fn random_runs_with_rewriting_recover_a_prefix_and_stay_bounded() {
     for seed in 0..SEEDS {
         let (mut world, mut prng) = (World::new(), Prng::from_seed(seed));
         world.push(G2, RecordKind::Vote, 0, vec![]);
-        world.rest();
+        world.run_until_idle();
         for _ in 0..250 {
             world.driver.set_order(Order::Shuffled(Prng::from_seed(prng.next_u64())));
             let crash_odds = if world.log.is_rewriting() { 12 } else { 80 };
@@ -206,14 +211,14 @@ fn random_runs_with_rewriting_recover_a_prefix_and_stay_bounded() {
                     _ => world
                         .lose_power(|_| if prng.chance(1, 9) { Survival::Garbage } else { Survival::New }),
                 }
-                world.restart();
+                world.restart_and_check();
             }
             match prng.below(20) {
                 0..8 => push_random(&mut world, &mut prng),
                 8..12 if world.taken == world.history.len() => world.push_busy_round(),
                 12 => fetch_random(&mut world, &mut prng),
                 13 if prng.chance(1, 3) => {
-                    world.rest();
+                    world.run_until_idle();
                     world.assert_holds_history();
                     if 2 < world.log.index().len() {
                         world.assert_bounded();
@@ -223,7 +228,7 @@ fn random_runs_with_rewriting_recover_a_prefix_and_stay_bounded() {
             }
             assert!(world.log.failed().is_none(), "seed {seed}: {:?}", world.log.failed());
         }
-        world.restart_whole();
+        world.restart_without_loss();
         epochs += u64::from(world.log.archive.committed.epoch);
     }
     assert!(SEEDS <= crashes_in_jobs && SEEDS < epochs, "{crashes_in_jobs} crashes, {epochs} epochs");
@@ -235,7 +240,7 @@ fn fixture_world() -> World {
     let mut world = World::with(small);
     let mut archive = |records: &[(GroupId, RecordKind, u64)]| {
         records.iter().for_each(|(group, kind, place)| world.push(*group, *kind, *place, vec![7; 5]));
-        world.busy(6);
+        world.run_busy_rounds(6);
     };
     use RecordKind::{Drop, Entry, Floor, Note, Reset, Value, View, Vote};
     archive(&[(CATALOG_RECORDS, Vote, 0), (G2, Vote, 0), (G2, Entry, 1), (G2, Entry, 2), (G2, Entry, 3)]);
@@ -243,7 +248,7 @@ fn fixture_world() -> World {
     archive(&[(G2, Entry, 2), (G2, Floor, 2), (STALLED, Reset, 9), (STALLED, Entry, 10), (DROPPED, Drop, 0)]);
     let last = world.log.index().group(G1).unwrap().newest().0;
     world.push(G1, Floor, last, vec![]);
-    world.rest();
+    world.run_until_idle();
     world
 }
 
@@ -262,5 +267,5 @@ fn the_fixture_of_the_archive_format_is_recovered() {
     (1..=7).for_each(|number| put(file(number), if number == header.file { segment } else { &[] }));
     put(archive_file(), archive);
     let recovered = world.recover().unwrap();
-    assert_eq!((recovered.len(), fold(&recovered)), (10, fold(&world.history)));
+    assert_eq!((recovered.len(), model_states(&recovered)), (10, model_states(&world.history)));
 }

@@ -1,4 +1,9 @@
-//! Tests power failures and killed processes at every point of a write.
+//! Tests the log's recovery from power failures and killed processes at every point of a write.
+//!
+//! A `World` is a log on an in-memory disk, with the `history` of its records. `restart_and_check` recovers
+//! the log, checks that it holds a prefix of the history with every durable record, and truncates the history
+//! to that prefix. A *batch* is one write, a *segment* is one log file, and `place` is a slot. `Survival`
+//! says what a sector that was being written holds after the crash.
 
 use super::*;
 use crate::io::driver::ALIGN;
@@ -8,7 +13,7 @@ fn with_a_batch_in_flight(bytes: usize) -> (World, u64) {
     let mut world = World::new();
     world.push(G1, RecordKind::Vote, 0, vec![]);
     world.entries(1, 4, 700);
-    world.hold();
+    world.hold_completions();
     let at = u64::from(world.log.active().end);
     world.entry(G1, 4, bytes);
     world.append();
@@ -24,12 +29,12 @@ fn bodies_of_one_byte_and_of_a_mebibyte_are_recovered() {
         world.entry(G2, place as u64 + 1, bytes / 2);
         world.push(G2, RecordKind::Vote, 0, vec![]);
     }
-    world.settle();
+    world.run_until_durable();
     let whole = world.history.len();
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.history.len(), whole);
     world.entries(7, 9, 1 << 20);
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.history.len(), whole + 2);
 }
 
@@ -46,7 +51,7 @@ fn a_log_torn_at_any_byte_of_its_last_record_recovers_what_was_before_it() {
         let cut = at as usize + torn;
         world.disk.borrow_mut().tamper(&file(1), &mut |c| c[cut..].copy_from_slice(&before[cut..]));
         let recovered = world.recover().unwrap();
-        assert_eq!(fold(&recovered), fold(&world.history[..recovered.len()]));
+        assert_eq!(model_states(&recovered), model_states(&world.history[..recovered.len()]));
         lengths.push(recovered.len());
     }
     // If any byte of the batch header, record header, metadata or body is missing, the record is lost.
@@ -63,11 +68,11 @@ fn any_combination_of_sectors_of_the_last_batch_recovers_a_prefix() {
         for missing in [Survival::Old, Survival::Garbage] {
             let (mut world, _) = with_a_batch_in_flight(3800);
             world.lose_power(|s| if pattern >> s.index & 1 == 1 { Survival::New } else { missing });
-            world.restart();
+            world.restart_and_check();
             whole += usize::from(world.history.len() == 5);
             // The truncated records stay truncated, and the log continues from that point.
             world.entries(world.history.len() as u64, 6, 100);
-            world.restart();
+            world.restart_and_check();
             assert_eq!(world.history.len(), 6);
         }
     }
@@ -79,20 +84,20 @@ fn of_four_batches_in_flight_any_subset_may_survive() {
     for survivors in 0..16usize {
         let mut world = World::new();
         world.entries(1, 3, 100);
-        world.hold();
+        world.hold_completions();
         for place in 3..7 {
             world.entry(G1, place, 100);
             world.append();
         }
         assert_eq!(world.disk.borrow().in_flight(), 4);
         world.lose_power(|s| if survivors >> s.write & 1 == 1 { Survival::New } else { Survival::Old });
-        world.restart();
+        world.restart_and_check();
         assert_eq!(world.history.len(), 2 + survivors.trailing_ones() as usize);
         // The batches after the truncation must not chain to the batch that replaces the truncated one.
         for _ in 0..3 {
             world.entries(world.history.len() as u64 + 1, world.history.len() as u64 + 2, 100);
             let length = world.history.len();
-            world.restart();
+            world.restart_and_check();
             assert_eq!(world.history.len(), length);
         }
     }
@@ -102,11 +107,11 @@ fn of_four_batches_in_flight_any_subset_may_survive() {
 fn recovery_makes_the_unsynced_batches_of_a_killed_process_durable() {
     let (mut world, _) = with_a_batch_in_flight(100);
     world.disk.borrow_mut().kill(&mut |_| true);
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.history.len(), 5);
     // Nothing was written since; what recovery has reported must survive.
     world.lose_power(|_| Survival::Old);
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.history.len(), 5);
 }
 
@@ -122,10 +127,10 @@ fn a_crash_at_any_write_of_recovery_changes_nothing() {
                 counted = counted.max(s.write + 1);
                 if s.index % 2 == 0 { kept } else { Survival::Old }
             });
-            world.restart();
+            world.restart_and_check();
             assert_eq!(world.history.len(), 4);
             world.entries(4, 6, 10);
-            world.restart();
+            world.restart_and_check();
             assert_eq!(world.history.len(), 6);
         }
     }
@@ -151,8 +156,8 @@ fn a_crash_while_the_segment_changes_recovers_a_prefix() {
             world.entries(place, place + 1, 11 << 10);
             place += 1;
         }
-        world.settle();
-        world.hold();
+        world.run_until_durable();
+        world.hold_completions();
         let first = place;
         for _ in 0..4 {
             world.entry(G1, place, 11 << 10);
@@ -161,11 +166,11 @@ fn a_crash_while_the_segment_changes_recovers_a_prefix() {
         }
         assert_eq!(world.log.segment_count(), 2, "the change lies between the batches in flight");
         world.lose_power(|s| if survivors >> s.write & 1 == 1 { Survival::New } else { Survival::Old });
-        world.restart();
+        world.restart_and_check();
         let kept = survivors.trailing_ones() as usize;
         assert_eq!(world.history.len(), first as usize - 1 + kept);
         world.entries(first + kept as u64, place + 4, 11 << 10);
-        world.restart();
+        world.restart_and_check();
         assert_eq!(world.history.len(), place as usize + 3);
     }
 }

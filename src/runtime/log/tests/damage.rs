@@ -1,4 +1,8 @@
-//! Bit rot, misdirected writes, missing and foreign files.
+//! Tests that the log's recovery detects bit rot, misdirected and lost writes, and missing or foreign files.
+//!
+//! A `World` is a log on an in-memory disk, which `tamper` edits. A *batch* is one write, and a *segment* is
+//! one log file. A *durability marker* is an empty batch that records the earlier ones as durable. Without
+//! it, a damaged last batch looks like a torn write and is truncated.
 
 use super::*;
 use crate::io::driver::ALIGN;
@@ -58,7 +62,7 @@ fn a_flipped_bit_in_a_tail_without_a_durability_marker_truncates_it() {
         let (number, at, _) = *batches(&world).last().unwrap();
         world.disk.borrow_mut().tamper(&file(number), &mut |c| c[at + byte] ^= 4);
         let recovered = world.recover().unwrap();
-        assert_eq!(fold(&recovered), fold(&world.history[..world.history.len() - 1]));
+        assert_eq!(model_states(&recovered), model_states(&world.history[..world.history.len() - 1]));
     }
 }
 

@@ -1,4 +1,9 @@
-//! Tests that erasure removes old entries from every file, and loses nothing else.
+//! Tests that an *erasure*, which overwrites the log's old entries, removes them from every file and loses
+//! nothing else.
+//!
+//! An erasure first waits until each group has compacted its entries, which a `Floor` record does. A `World`
+//! is a log on an in-memory disk, and `restart_and_check` verifies that recovery loses no durable record. The
+//! *archive* holds the live records of released log files. A record's `place` is its slot.
 
 use super::*;
 use crate::log::Erasure;
@@ -26,8 +31,9 @@ impl World {
     }
 }
 
-/// With two groups, the second is idle and moves to the archive. Each keeps an entry above its compaction
-/// point.
+/// Fills the log with entries that contain `SECRET`, begins an erasure, checks that it waits, and then
+/// compacts the entries. With two groups, the second is idle and moves to the archive. Each keeps an entry
+/// above its compaction point.
 fn world(groups: &[GroupId]) -> (World, Erasure) {
     let (mut world, erasure) = (World::new(), Erasure::default());
     groups[1..].iter().for_each(|group| world.push(*group, RecordKind::Entry, 1, SECRET.into()));
@@ -36,7 +42,7 @@ fn world(groups: &[GroupId]) -> (World, Erasure) {
         if place % 30 == 0 {
             world.push(G1, RecordKind::Floor, place - 1, Vec::new());
         }
-        world.settle();
+        world.run_until_durable();
     }
     assert_eq!(0 < world.log.archive_bytes(), 1 < groups.len());
     erasure.begin(1);
@@ -57,7 +63,7 @@ fn erasure_removes_compacted_entries_from_every_file() {
         assert!(world.erase(&erasure, 1000) && !world.has_secret(), "{groups:?}");
         assert!(world.log.file_count <= files + 2);
         world.entries(122, 160, 5000);
-        world.restart();
+        world.restart_and_check();
         assert_eq!(world.log.index().group(G1).unwrap().places(), 121..160);
     }
 }
@@ -68,7 +74,7 @@ fn a_power_cut_during_an_erasure_loses_nothing() {
         let (mut world, erasure) = world(&[G1, G2]);
         let is_done = world.erase(&erasure, turns);
         world.lose_power(|_| Survival::Garbage);
-        world.restart();
+        world.restart_and_check();
         if is_done {
             break;
         }

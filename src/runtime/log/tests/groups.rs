@@ -1,5 +1,10 @@
 //! Tests a log that many groups share: dropped groups, the catalog, the bound on its size, and *rewriting*,
-//! which copies the live records of the oldest segment to the archive. A record's `place` is its slot.
+//! which copies the live records of the oldest segment (log file) to a separate file, the *archive*.
+//!
+//! A `World` is a log on an in-memory disk, with the history of its records. A record's `place` is its slot.
+//! A `Floor` record compacts a group's log up to its slot, and a `Reset` also discards all later slots. The
+//! *preamble* repeats the newest votes and compaction records at the start of a segment. The archive's
+//! *epoch* rises each time that it is compacted.
 
 use super::*;
 use crate::log::bytes_max;
@@ -19,16 +24,16 @@ impl World {
         (last + 1..=last + 7).for_each(|place| self.entry(G1, place, bytes));
         self.push(G1, RecordKind::Floor, last + 5, vec![]);
     }
-    /// Runs rounds of group 1, and checks the bound after each.
-    pub(super) fn busy(&mut self, rounds: usize) {
+    /// Writes `rounds` rounds of `push_busy_round`, and checks the bound on the log's size after each.
+    pub(super) fn run_busy_rounds(&mut self, rounds: usize) {
         for _ in 0..rounds {
             self.push_busy_round();
-            self.rest();
+            self.run_until_idle();
             self.assert_bounded();
         }
     }
     /// Runs until the log has nothing left to do.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn run_until_idle(&mut self) {
         while !self.is_at_rest() {
             self.step();
             assert!(self.log.failed().is_none(), "{:?}", self.log.failed());
@@ -37,7 +42,8 @@ impl World {
     pub(super) fn is_at_rest(&self) -> bool {
         self.taken == self.history.len() && self.log.is_quiet() && !self.log.is_rewriting()
     }
-    /// A turn in which the log may also write a durability marker.
+    /// A turn in which the log may also write a durability marker, an empty batch that records the earlier
+    /// ones as durable.
     pub(super) fn step(&mut self) {
         self.driver.advance(Duration::from_millis(2));
         self.turn();
@@ -53,7 +59,7 @@ impl World {
     /// Checks the count of live bytes, and that every entry and value can be fetched.
     pub(super) fn assert_holds_history(&mut self) {
         let mut live = 0;
-        for (group, state) in fold(&self.history) {
+        for (group, state) in model_states(&self.history) {
             let records =
                 state.vote.iter().chain(&state.compaction).chain(state.entries.values()).chain(&state.notes);
             live += records.map(|r| crate::log::record::record_bytes(r) as u64).sum::<u64>();
@@ -78,11 +84,11 @@ impl World {
         }
     }
     /// Cuts the power once the log is idle, and checks that nothing is lost.
-    pub(super) fn restart_whole(&mut self) {
-        self.rest();
+    pub(super) fn restart_without_loss(&mut self) {
+        self.run_until_idle();
         let length = self.history.len();
         self.lose_power(|_| Survival::Old);
-        self.restart();
+        self.restart_and_check();
         assert_eq!(self.history.len(), length);
         self.assert_holds_history();
     }
@@ -99,14 +105,14 @@ impl World {
     pub(super) fn archived() -> World {
         let mut world = World::new();
         world.push_quiet_groups();
-        world.busy(8);
+        world.run_busy_rounds(8);
         assert!([IDLE, STALLED, DROPPED].iter().all(|group| world.is_archived(*group, 5)));
         world
     }
     pub(super) fn is_archived(&self, group: GroupId, place: u64) -> bool {
         self.log.index().group(group).unwrap().entry(Slot(place)).unwrap().is_archived()
     }
-    /// Runs rounds of group 1 until a job is planned. It has not begun, and no batch is in flight.
+    /// Runs rounds of group 1 until a rewrite is planned. It has not begun, and no batch is in flight.
     fn until_rewriting(&mut self) {
         while !self.log.is_rewriting() {
             self.push_busy_round();
@@ -144,11 +150,11 @@ fn idle_stalled_and_dropped_groups_do_not_pin_the_log() {
         if round == 30 {
             world.push(DROPPED, RecordKind::Drop, 0, vec![]);
         }
-        world.busy(1);
+        world.run_busy_rounds(1);
         if round % 40 == 39 {
             assert!(0 < world.log.figures.rewritten && 0 < world.log.figures.compactions);
             world.assert_holds_history();
-            world.restart_whole();
+            world.restart_without_loss();
         }
     }
     assert!(world.log.index().group(DROPPED).is_none());
@@ -174,9 +180,9 @@ fn a_group_that_has_the_log_to_itself_is_never_rewritten() {
                 assert!(8 < world.log.segment_count());
                 world.push(group, RecordKind::Floor, place, vec![]);
             }
-            world.settle();
+            world.run_until_durable();
         }
-        world.restart_whole();
+        world.restart_without_loss();
         assert!(world.log.segment_count() <= 2 && !world.has_archive_file());
     }
 }
@@ -186,9 +192,9 @@ fn a_dropped_group_holds_no_segment_and_leaves_the_preamble() {
     let mut world = World::new();
     world.push(G2, RecordKind::Vote, 0, vec![]);
     (1..=20).for_each(|place| world.entry(G2, place, 9000));
-    world.rest();
+    world.run_until_idle();
     assert!(3 <= world.log.segment_count());
-    world.hold();
+    world.hold_completions();
     world.push(G2, RecordKind::Drop, 0, vec![]);
     world.append();
     world.log.retire();
@@ -196,11 +202,11 @@ fn a_dropped_group_holds_no_segment_and_leaves_the_preamble() {
     world.driver.set_order(Order::Submitted);
     // A second drop, and the drop of a group without records.
     [G2, IDLE].into_iter().for_each(|group| world.push(group, RecordKind::Drop, 0, vec![]));
-    world.rest();
+    world.run_until_idle();
     assert_eq!((world.log.segment_count(), world.log.live_bytes()), (1, 0));
-    world.restart_whole();
+    world.restart_without_loss();
     assert_eq!(world.log.index().groups().count(), 0);
-    world.busy(3);
+    world.run_busy_rounds(3);
     assert!(world.recover().unwrap().iter().all(|r| r.group == G1) && !world.has_archive_file());
 }
 
@@ -212,19 +218,19 @@ fn archived_records_stay_void_after_a_truncation_a_reset_and_a_drop() {
         let mut world = World::archived();
         // The live bytes keep the archive from being compacted, which would remove the void records.
         (1..=6).for_each(|place| world.entry(G2, place, 12_000));
-        world.busy(10);
+        world.run_busy_rounds(10);
         world.entry(STALLED, 3, 10);
         world.push(STALLED, RecordKind::Floor, 3, vec![]);
         world.push(IDLE, RecordKind::Reset, 2, vec![]);
         world.push(IDLE, RecordKind::Floor, 2, vec![]);
         world.push(DROPPED, RecordKind::Drop, 0, vec![]);
         if restarts {
-            world.restart_whole();
+            world.restart_without_loss();
         }
         let sequence = world.log.active().sequence;
-        world.busy(12);
+        world.run_busy_rounds(12);
         assert!(sequence + 1 < world.log.segments[0].sequence && world.log.archive.committed.epoch == 1);
-        world.restart_whole();
+        world.restart_without_loss();
         assert!([IDLE, STALLED].iter().all(|group| world.log.first(*group) == Slot::ZERO));
     }
 }
@@ -252,12 +258,12 @@ fn a_gap_between_the_archive_and_the_segments_is_no_damage() {
         }
         assert_eq!(world.log.segments[0].sequence, 2);
         world.lose_power(|_| Survival::Old);
-        world.restart();
+        world.restart_and_check();
         world.assert_holds_history();
     }
 }
 
-/// `World::restart` checks the order. A catalog of 12,000 bytes does not fit into a preamble.
+/// `World::restart_and_check` checks the order. A catalog of 12,000 bytes does not fit into a preamble.
 #[test]
 fn replay_meets_a_catalog_before_the_records_that_followed_it() {
     for bytes in [100, 12_000] {
@@ -266,8 +272,8 @@ fn replay_meets_a_catalog_before_the_records_that_followed_it() {
             if round % 3 == 0 {
                 world.push(CATALOG_RECORDS, RecordKind::Vote, 0, vec![round; bytes]);
             }
-            world.busy(1);
-            world.restart_whole();
+            world.run_busy_rounds(1);
+            world.restart_without_loss();
         }
         assert_eq!(world.has_archive_file(), bytes == 12_000);
     }
@@ -282,13 +288,13 @@ fn votes_and_compaction_points_survive_with_the_most_groups_and_smallest_segment
         world.push(group, RecordKind::Vote, 0, vec![]);
         world.push(group, RecordKind::Floor, 7, vec![]);
     }
-    world.rest();
+    world.run_until_idle();
     let records = world.log.figures.records;
-    world.busy(12);
+    world.run_busy_rounds(12);
     assert!(world.log.figures.records - records < 200, "no preamble repeats the idle groups");
     assert!(15_000_000 < world.log.index().usage().in_archive && world.log.segment_count() <= 3);
     let recovered = world.recover().unwrap();
-    assert!(fold(&recovered) == fold(&world.history));
+    assert!(model_states(&recovered) == model_states(&world.history));
 }
 
 #[test]
@@ -299,14 +305,16 @@ fn a_segment_of_many_groups_is_checked_over_several_turns() {
     (1..=20).for_each(|place| world.entry(G1, place, 12_000));
     world.push(G1, RecordKind::Floor, 20, vec![]);
     groups().skip(1).for_each(|group| world.push(group, RecordKind::Drop, 0, vec![]));
-    world.rest();
+    world.run_until_idle();
     world.push(G2, RecordKind::Drop, 0, vec![]);
     world.turn();
     assert!(world.log.segments[0].sequence == 1 && world.log.prepare_at().is_some());
-    world.settle();
+    world.run_until_durable();
     assert_eq!((world.log.segment_count(), world.log.archive_bytes()), (1, 0));
 }
 
+/// The disk fills up during a rewrite. The oldest segment is released once there is space again, or (`dies`)
+/// once all groups with records in it are dropped.
 #[test]
 fn a_full_disk_postpones_rewriting_and_does_not_hold_back_a_segment_that_dies() {
     for dies in [false, true] {
@@ -332,9 +340,9 @@ fn a_full_disk_postpones_rewriting_and_does_not_hold_back_a_segment_that_dies() 
         } else {
             world.disk.borrow_mut().limit(None);
         }
-        world.rest();
+        world.run_until_idle();
         assert!(1 < world.log.segments[0].sequence);
-        world.restart_whole();
+        world.restart_without_loss();
     }
 }
 
@@ -343,7 +351,7 @@ fn appends_do_not_wait_for_a_step_of_rewriting() {
     let mut world = World::new();
     world.push_quiet_groups();
     world.until_rewriting();
-    world.hold();
+    world.hold_completions();
     assert!(world.log.rewrite(&mut world.driver));
     world.entry(STALLED, 6, 10);
     world.append();
@@ -364,7 +372,7 @@ fn a_fetch_does_not_read_across_long_records_of_other_groups() {
         world.entry(G2, place, 10);
         world.entry(G1, place, others);
     }
-    world.rest();
+    world.run_until_idle();
     assert_eq!([1, 3].map(|from| world.fetch_from(G2, from).len()), [2, 1]);
 }
 
@@ -374,7 +382,7 @@ fn a_fetch_from_a_dropped_group_is_answered_even_if_the_log_is_not_durable() {
         let mut world = World::with(Options { durable, ..options(1) });
         world.entry(G2, 1, 10);
         world.push(G2, RecordKind::Drop, 0, vec![]);
-        world.rest();
+        world.run_until_idle();
         world.log.fetch(LogFetch { job: JobId(0), group: G2, from: Slot(1), count: 1, bytes: 1 });
         world.turn();
         assert_eq!(world.log.take_fetched().unwrap().records, []);
@@ -387,7 +395,7 @@ fn a_rewrite_is_committed_only_when_the_records_that_it_relies_on_are_durable() 
     let mut world = World::new();
     world.push_quiet_groups();
     world.until_rewriting();
-    world.hold();
+    world.hold_completions();
     world.push(IDLE, RecordKind::Drop, 0, vec![]);
     world.append();
     for _ in 0..30 {
@@ -411,21 +419,21 @@ fn the_archive_is_compacted_again_only_when_its_epoch_is_durably_recorded() {
     let mut world = World::archived();
     [IDLE, STALLED].into_iter().for_each(|group| world.push(group, RecordKind::Drop, 0, vec![]));
     (1..=6).for_each(|place| world.entry(G2, place, 12_000));
-    world.busy(12);
+    world.run_busy_rounds(12);
     (1..=14).for_each(|place| world.entry(GroupId(6), place, 12_000));
-    world.busy(20);
+    world.run_busy_rounds(20);
     let epoch = world.log.archive.committed.epoch;
     world.push(GroupId(6), RecordKind::Drop, 0, vec![]);
     while world.log.archive.committed.epoch == epoch {
         world.turn();
     }
-    world.hold();
+    world.hold_completions();
     world.push(G2, RecordKind::Drop, 0, vec![]);
     world.append();
     world.log.retire();
     assert!(!world.log.is_rewriting());
     world.driver.set_order(Order::Submitted);
-    world.restart_whole();
+    world.restart_without_loss();
     assert_eq!(world.log.archive.committed.epoch, epoch + 2);
 }
 
@@ -438,7 +446,7 @@ fn an_archived_entry_that_is_replaced_during_its_read_is_read_again() {
     world.driver.reap(&mut read);
     world.entry(STALLED, 5, 10);
     let newer = world.history.last().unwrap().clone();
-    world.busy(8);
+    world.run_busy_rounds(8);
     assert!(world.is_archived(STALLED, 5));
     read.into_iter().for_each(|completion| world.log.complete(completion, &mut world.driver));
     world.turns(2);

@@ -1,4 +1,10 @@
-//! The log's external interfaces: the agent's rings and counters, and offline inspection.
+//! Tests the log's external interfaces: offline inspection of its files, and the `LogAgent` with its queues
+//! (rings) and shared counters.
+//!
+//! A `World` is a log on an in-memory disk, with the `history` of its records. The agent's tests also use one
+//! only to make records. A record's `place` is its slot, its *ticket* is its sequence number, and a `Floor`
+//! record compacts a group's log. The *archive* holds the live records of released segments (log files),
+//! which *rewriting* copies there.
 
 use super::super::inspect::{self, Line};
 use super::super::{LogAgent, LogStatus, Rings};
@@ -32,7 +38,7 @@ fn inspection_reports_the_same_contents_and_errors_as_recovery() {
     world.push(G1, RecordKind::Vote, 0, vec![]);
     world.entries(1, 30, 4500);
     world.push(G1, RecordKind::Floor, 4, vec![]);
-    world.settle();
+    world.run_until_durable();
     world.write_marker();
     let exported = Exported::of(&world, "whole");
     let (mut lines, mut last) = (Vec::new(), (0, 0));
@@ -71,7 +77,7 @@ fn inspection_reports_the_same_contents_and_errors_as_recovery() {
 fn inspection_reports_the_archive_and_its_damage() {
     let mut world = World::archived();
     world.push(groups::DROPPED, RecordKind::Drop, 0, vec![]);
-    world.rest();
+    world.run_until_idle();
     let (exported, mut lines) = (Exported::of(&world, "archive"), Vec::new());
     let report =
         inspect::log(&exported.0, identity(), 0, &mut |_, _| {}, &mut |line| lines.push(line)).unwrap();
@@ -116,7 +122,8 @@ fn agent(log: Log) -> (LogAgent, Ends) {
     (LogAgent::new(log, rings), ends)
 }
 
-/// One turn of the agent's core.
+/// One turn of the agent's thread: handles the completions, and lets the agent work. Returns how much work it
+/// did.
 fn turn(driver: &mut MemoryDriver, agent: &mut LogAgent) -> usize {
     let mut completions = Vec::new();
     driver.reap(&mut completions);

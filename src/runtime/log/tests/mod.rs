@@ -1,7 +1,10 @@
 //! Tests the log against a simple model, on an in-memory disk that can lose power, corrupt data and fill up.
+//! This file has the model and the harness.
 //!
 //! A `World` is one node's disk and log, with the records that were written. A record's `place` is its slot,
-//! and its *ticket* is its sequence number within one incarnation (run) of the node.
+//! and its *ticket* is its sequence number within one incarnation (run) of the node. A `Floor` record
+//! compacts a group's log up to its slot, and a `Reset` also discards all later slots. A *batch* is one
+//! durable write, and a *segment* is one file of batches.
 
 mod archive;
 mod crash;
@@ -60,7 +63,8 @@ struct State {
 
 type States = BTreeMap<GroupId, State>;
 
-fn fold<'a>(records: impl IntoIterator<Item = &'a Stored>) -> States {
+/// Returns each group's state after these records.
+fn model_states<'a>(records: impl IntoIterator<Item = &'a Stored>) -> States {
     let mut states = States::new();
     for r in records {
         let s = states.entry(r.group).or_default();
@@ -123,12 +127,14 @@ impl World {
     fn next_ticket(&self) -> Ticket {
         Ticket((self.history.len() - self.before) as u64 + 1)
     }
+    /// Adds a record to the history. The log takes it at a later `append`.
     fn push(&mut self, group: GroupId, kind: RecordKind, place: u64, body: Vec<u8>) {
         let meta = Meta::new(&(self.history.len() as u64).to_le_bytes());
         let body = Body::new(Bytes::from(body));
         let stored = Stored { ticket: self.next_ticket(), group, kind, place: Slot(place), meta, body };
         self.history.push(stored);
     }
+    /// Adds an entry with a body of `bytes` bytes to the history.
     fn entry(&mut self, group: GroupId, place: u64, bytes: usize) {
         self.push(group, RecordKind::Entry, place, vec![place as u8; bytes]);
     }
@@ -136,7 +142,7 @@ impl World {
     fn entries(&mut self, from: u64, to: u64, bytes: usize) {
         for place in from..to {
             self.entry(G1, place, bytes);
-            self.settle();
+            self.run_until_durable();
         }
     }
     /// Appends as many records as fit into the log's window.
@@ -148,6 +154,7 @@ impl World {
             next
         });
     }
+    /// Passes the completed disk operations to the log, and returns their number.
     fn reap(&mut self) -> usize {
         let mut completions: Vec<Completion> = Vec::new();
         self.driver.reap(&mut completions);
@@ -155,7 +162,8 @@ impl World {
         completions.into_iter().for_each(|c| self.log.complete(c, &mut self.driver));
         count
     }
-    /// A turn of the agent: append, prepare, reap.
+    /// One turn of the log agent: appends records, starts reads, prepares the next segment, and handles
+    /// completions. Returns the number of completions.
     fn turn(&mut self) -> usize {
         self.append();
         self.log.run_fetches(&mut self.driver);
@@ -168,7 +176,7 @@ impl World {
         }
     }
     /// Runs turns until everything is durable and a spare segment is ready.
-    fn settle(&mut self) {
+    fn run_until_durable(&mut self) {
         while self.log.durable().0 < (self.history.len() - self.before) as u64
             || self.log.prepare_at().is_some()
         {
@@ -176,22 +184,24 @@ impl World {
             self.turn();
         }
     }
+    /// Writes the *durability marker* if one is due: an empty batch that records the earlier ones as durable.
     fn write_marker(&mut self) {
         while self.log.marker_at().is_some() {
             self.log.write_marker(&mut self.driver);
             self.reap();
         }
     }
+    /// How many records of `history` are durable.
     fn durable(&self) -> usize {
         self.before + self.log.durable().0 as usize
     }
     /// Restarts the node from the disk's contents. The recovered state must equal that of some prefix of the
     /// history that includes every durable record.
-    fn restart(&mut self) {
+    fn restart_and_check(&mut self) {
         let durable = self.durable();
         let recovered = self.recover().unwrap();
-        let states = fold(&recovered);
-        let length = (durable..=self.history.len()).find(|k| fold(&self.history[..*k]) == states);
+        let states = model_states(&recovered);
+        let length = (durable..=self.history.len()).find(|k| model_states(&self.history[..*k]) == states);
         let length = length
             .unwrap_or_else(|| panic!("recovered {recovered:?} of {:?}, durable {durable}", self.history));
         self.history.truncate(length);
@@ -208,10 +218,12 @@ impl World {
         assert_dense(&recovered);
         Ok(recovered)
     }
+    /// Cuts the power. `fate` decides what each sector of the writes in flight then holds.
     fn lose_power(&mut self, mut fate: impl FnMut(Sector) -> Survival) {
         self.disk.borrow_mut().lose_power(&mut fate);
     }
-    fn hold(&mut self) {
+    /// From now on, a disk operation completes only when the test calls `MemoryDriver::finish`.
+    fn hold_completions(&mut self) {
         self.driver.set_order(Order::Held);
     }
 }

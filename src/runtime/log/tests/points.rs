@@ -1,5 +1,9 @@
-//! Every crash point of a short run: after each write, with every combination of old and new sectors in the
-//! writes in flight.
+//! Tests the log's recovery at every crash point of a short run: after each write, with every combination of
+//! old and new sectors in the writes in flight.
+//!
+//! A `World` is a log on an in-memory disk, with the `history` of its records. `restart_and_check` recovers
+//! the log, checks that it holds a prefix of the history with every durable record, and truncates the history
+//! to that prefix.
 
 use super::*;
 
@@ -9,8 +13,8 @@ const USED: usize = 2;
 /// The number of writes in flight when the power fails.
 const UNDER_WAY: usize = 2;
 
-/// Records that a replica might store, one per write. They include an entry that replaces another, a
-/// compaction and a reset.
+/// Records that a replica might store, one per write, each as its kind and slot. They include an entry that
+/// replaces another, a compaction (`Floor`) and a reset.
 const SCRIPT: [(RecordKind, u64); 12] = [
     (RecordKind::Vote, 0),
     (RecordKind::Entry, 1),
@@ -34,9 +38,9 @@ fn at(done: usize) -> World {
     };
     for step in &SCRIPT[..done] {
         push(&mut world, *step);
-        world.settle();
+        world.run_until_durable();
     }
-    world.hold();
+    world.hold_completions();
     for step in SCRIPT[done..].iter().take(UNDER_WAY) {
         push(&mut world, *step);
         world.append();
@@ -56,13 +60,13 @@ fn every_crash_point_of_a_short_run_recovers_a_prefix_with_all_durable_records()
                 let is_old = sector.index < USED && pattern >> (USED * sector.write + sector.index) & 1 == 0;
                 if is_old { Survival::Old } else { Survival::New }
             });
-            world.restart();
+            world.restart_and_check();
             lengths.insert((done, world.history.len()));
             // The log continues from there, and truncated records stay truncated.
             world.push(G1, RecordKind::Vote, 0, vec![pattern as u8]);
-            world.settle();
+            world.run_until_durable();
             let length = world.history.len();
-            world.restart();
+            world.restart_and_check();
             assert_eq!(world.history.len(), length);
             points += 1;
         }

@@ -1,11 +1,17 @@
-//! Random runs checked against the model: writes by several groups, completions in any order, and crashes
-//! that keep any subset of sectors.
+//! Tests the log with random runs: writes by several groups, completions in any order, and crashes that keep
+//! any subset of sectors.
+//!
+//! A `World` is a log on an in-memory disk, with the `history` of its records. `restart_and_check` recovers
+//! the log, checks that it holds a prefix of the history with every durable record, and truncates the history
+//! to that prefix. A record's `place` is its slot, and a `Floor` record compacts a group's log.
 
 use super::*;
 use proptest::prelude::*;
 use quorate_core::base::{JobId, Prng};
 use quorate_core::wire::hop::LogFetch;
 
+/// One action of a run. `back` and `ahead` place an action before or after the group's last slot, and `keep`
+/// is the number of entries that a compaction leaves. `Rest` runs until everything is durable.
 #[derive(Clone, Debug)]
 enum Act {
     Entries { group: u8, count: u8, bytes: u16, back: u8 },
@@ -40,7 +46,7 @@ fn acts() -> impl Strategy<Value = Vec<Act>> {
 impl World {
     /// The group's compaction point and last slot in the model.
     fn last(&self, group: GroupId) -> (u64, u64) {
-        let states = fold(&self.history);
+        let states = model_states(&self.history);
         let state = states.get(&group).cloned().unwrap_or_default();
         let compacted = state.compaction.map_or(0, |f| f.place.0);
         (compacted, state.entries.keys().next_back().copied().unwrap_or(compacted))
@@ -70,7 +76,7 @@ impl World {
             Act::Turns(count) => self.turns(count.into()),
             Act::Rest => {
                 self.driver.set_order(Order::Submitted);
-                self.settle();
+                self.run_until_durable();
                 self.write_marker();
                 self.driver.set_order(Order::Shuffled(Prng::from_seed(seed)));
             }
@@ -79,22 +85,23 @@ impl World {
                 let mut prng = Prng::from_seed(seed);
                 let fates = [Survival::Old, Survival::New, Survival::Garbage];
                 self.lose_power(|_| fates[prng.below(if garbage { 3 } else { 2 }) as usize]);
-                self.rise(seed);
+                self.restart_shuffled(seed);
             }
             Act::Kill { seed } => {
                 let mut prng = Prng::from_seed(seed);
                 self.disk.borrow_mut().kill(&mut |_| prng.chance(1, 2));
-                self.rise(seed);
+                self.restart_shuffled(seed);
             }
         }
         self.driver.advance(Duration::from_millis(3));
     }
-    fn rise(&mut self, seed: u64) {
-        self.restart();
+    /// Restarts the node, and lets its disk complete operations in a random order.
+    fn restart_shuffled(&mut self, seed: u64) {
+        self.restart_and_check();
         self.driver.set_order(Order::Shuffled(Prng::from_seed(seed)));
     }
     fn check_fetch(&mut self, group: GroupId, back: u64) {
-        let states = fold(&self.history[..self.taken.saturating_sub(1)]);
+        let states = model_states(&self.history[..self.taken.saturating_sub(1)]);
         let Some(last) = states.get(&group).and_then(|s| s.entries.keys().next_back().copied()) else {
             return;
         };
@@ -125,7 +132,7 @@ proptest! {
             prop_assert!(world.log.failed().is_none());
         }
         world.lose_power(|_| Survival::Old);
-        world.restart();
-        world.settle();
+        world.restart_and_check();
+        world.run_until_durable();
     }
 }

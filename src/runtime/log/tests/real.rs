@@ -1,9 +1,14 @@
-//! The log on a real file system through io_uring.
+//! Tests the log on a real file system through io_uring.
+//!
+//! The *superblock* is the file that numbers a node's runs (`generation`). The *archive* holds the live
+//! records of released log files. A `World`, the harness of the in-memory tests, serves here only to make
+//! records.
 
 use super::*;
 use crate::io::uring::{Uring, UringOptions};
 use crate::log::{Superblock, superblock};
 
+/// A temporary directory, which is removed on drop.
 struct Data(PathBuf);
 impl Drop for Data {
     fn drop(&mut self) {
@@ -12,8 +17,8 @@ impl Drop for Data {
 }
 
 /// One run of a node: opens the superblock, recovers, appends `count` entries, and stops without a clean
-/// shutdown.
-fn live(data: &Data, count: u64) -> (u64, Vec<Stored>) {
+/// shutdown. Returns the run's number and the recovered records.
+fn run_node(data: &Data, count: u64) -> (u64, Vec<Stored>) {
     let mut driver = Uring::new(UringOptions::NODE).unwrap();
     let mut block = Superblock::open(&mut driver, &data.0, identity(), [1; 32]).unwrap();
     let options = Options {
@@ -47,7 +52,7 @@ fn a_node_runs_three_times_on_a_real_disk() {
     let data = Data(std::env::temp_dir().join(format!("quorate-log-real-{}", std::process::id())));
     superblock::create(&data.0, identity(), 1).unwrap();
     for (run, count) in [(1, 260), (2, 120), (3, 1)] {
-        let (generation, recovered) = live(&data, count);
+        let (generation, recovered) = run_node(&data, count);
         assert_eq!(generation, run);
         let expected = [0, 0, 260, 380][run as usize];
         assert_eq!(recovered.len(), expected);
@@ -94,5 +99,5 @@ fn the_archive_is_written_compacted_and_recovered_on_a_real_disk() {
     }
     let mut recovered = Vec::new();
     Log::recover(&mut driver, options(2), &mut |stored| recovered.push(stored)).unwrap();
-    assert_eq!(fold(&recovered), fold(&script.history));
+    assert_eq!(model_states(&recovered), model_states(&script.history));
 }

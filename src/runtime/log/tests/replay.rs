@@ -1,4 +1,7 @@
-//! The protocols rebuild the same state from a rewritten log as from every record that they wrote.
+//! Tests that Raft and PBFT rebuild the same state from a rewritten log as from every record that they wrote.
+//!
+//! *Rewriting* copies the live records of the oldest log file to the *archive*, and leaves out the rest. A
+//! `World` is a log on an in-memory disk, with the `history` of all its records.
 
 use super::*;
 use quorate_consensus::{Outbox, Protocol, pbft, raft};
@@ -41,8 +44,8 @@ fn check<S: PartialEq + std::fmt::Debug>(
         for record in next(&mut prng) {
             world.history.push(record.store(world.next_ticket()));
         }
-        world.busy(prng.below(5) as usize);
-        world.rest();
+        world.run_busy_rounds(prng.below(5) as usize);
+        world.run_until_idle();
         let recovered = world.recover().unwrap();
         (world.before, world.taken) = (world.history.len(), world.history.len());
         assert_eq!(state(of_group(&recovered)), state(of_group(&world.history)));

@@ -1,4 +1,10 @@
 //! Tests the running log: the durable ticket, segment reuse, reads of old entries, a full disk, and errors.
+//!
+//! A `World` is a log on an in-memory disk, with the `history` of its records. `restart_and_check` recovers
+//! the log, checks that it holds a prefix of the history with every durable record, and truncates the history
+//! to that prefix. A *ticket* is a record's sequence number, `place` is its slot, and a `Floor` record
+//! compacts a group's log. A *batch* is one write, and a *segment* is one log file. A segment's *preamble*
+//! repeats the newest votes and compaction records.
 
 use super::*;
 use quorate_core::base::{JobId, Prng};
@@ -17,8 +23,8 @@ fn fetch(world: &mut World, from: u64, count: usize, bytes: usize) -> LogFetched
 #[test]
 fn completions_in_any_order_raise_the_ticket_without_a_gap() {
     let mut world = World::new();
-    world.settle();
-    world.hold();
+    world.run_until_durable();
+    world.hold_completions();
     for place in 1..=4 {
         world.entry(G1, place, 10);
         world.append();
@@ -37,8 +43,8 @@ fn completions_in_any_order_raise_the_ticket_without_a_gap() {
 #[test]
 fn records_that_arrive_while_the_window_is_full_share_the_next_batch() {
     let mut world = World::new();
-    world.settle();
-    world.hold();
+    world.run_until_durable();
+    world.hold_completions();
     for place in 1..=24 {
         world.entry(G1, place, 10);
         world.append();
@@ -59,14 +65,14 @@ fn records_that_arrive_while_the_window_is_full_share_the_next_batch() {
 #[test]
 fn a_view_longer_than_a_batch_outlives_segments_and_restarts() {
     let mut world = World::with(Options { batch_bytes: 8 << 10, ..options(1) });
-    world.settle();
+    world.run_until_durable();
     world.push(G1, RecordKind::View, 0, vec![7; 15 << 10]);
-    world.settle();
+    world.run_until_durable();
     for run in 0..4 {
-        world.restart();
+        world.restart_and_check();
         world.entries(1 + 8 * run, 9 + 8 * run, 4_000);
     }
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.history.iter().map(|stored| stored.kind).next(), Some(RecordKind::View));
     assert!(2 < world.log.active().sequence, "several segments began with it");
 }
@@ -81,19 +87,19 @@ fn compacted_segments_are_reused_and_votes_outlive_them() {
     for round in 0..40u64 {
         world.entries(10 * round + 1, 10 * round + 11, 3000);
         world.push(G1, RecordKind::Floor, 10 * round + 8, vec![]);
-        world.settle();
+        world.run_until_durable();
         world.write_marker();
     }
     // 400 entries of 8 KiB would take 50 segments.
     assert!(world.disk.borrow().paths().len() < 8, "{:?}", world.disk.borrow().paths());
     assert!(30 < world.log.figures.recycled);
     let whole = world.history.len();
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.history.len(), whole);
     let group = world.log.index().group(G2).unwrap();
     assert_eq!(group.vote.as_ref().unwrap().body.bytes()[..], [2]);
     world.entries(401, 450, 3000);
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.history.len(), whole + 49);
 }
 
@@ -104,13 +110,13 @@ fn a_segment_that_a_group_still_needs_is_kept() {
     for round in 0..5u64 {
         world.entries(10 * round + 1, 10 * round + 11, 3000);
         world.push(G1, RecordKind::Floor, 10 * round + 8, vec![]);
-        world.settle();
+        world.run_until_durable();
         world.write_marker();
     }
     assert_eq!(world.log.figures.recycled, 0);
     assert_eq!(world.log.segments[0].sequence, 1);
     world.push(G2, RecordKind::Floor, 1, vec![]);
-    world.settle();
+    world.run_until_durable();
     assert!(1 < world.log.segments[0].sequence);
 }
 
@@ -119,14 +125,14 @@ fn a_reset_and_a_truncation_void_the_entries_that_they_replace() {
     let mut world = World::new();
     world.entries(1, 9, 100);
     world.push(G1, RecordKind::Entry, 5, b"other".to_vec());
-    world.settle();
+    world.run_until_durable();
     world.push(G1, RecordKind::Reset, 100, vec![]);
     world.entries(101, 104, 100);
     world.push(G1, RecordKind::Entry, 102, b"other".to_vec());
-    world.settle();
+    world.run_until_durable();
     let group = world.log.index().group(G1).unwrap();
     assert_eq!((group.places(), group.compacted_slot()), (101..103, Slot(100)));
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.log.index().group(G1).unwrap().places(), 101..103);
 }
 
@@ -138,24 +144,24 @@ fn old_entries_are_read_back_within_the_bounds_that_were_asked_for() {
         world.entry(G2, place, 500);
         world.turn();
     }
-    world.settle();
+    world.run_until_durable();
     let places = |f: &LogFetched| f.records.iter().map(|r| r.place.0).collect::<Vec<_>>();
     let mut from = 1;
     while from < 60 {
         let fetched = fetch(&mut world, from, 7, 100_000);
         assert!((1..=7).contains(&fetched.records.len()));
         let want: Vec<Stored> =
-            fold(&world.history)[&G1].entries.range(from..).map(|e| e.1.clone()).collect();
+            model_states(&world.history)[&G1].entries.range(from..).map(|e| e.1.clone()).collect();
         assert_eq!(fetched.records[..], want[..fetched.records.len()]);
         from += fetched.records.len() as u64;
     }
     assert_eq!(places(&fetch(&mut world, 3, 7, 4100)), [3, 4]);
     assert_eq!(places(&fetch(&mut world, 3, 7, 1)), [3]);
     world.push(G1, RecordKind::Floor, 10, vec![]);
-    world.settle();
+    world.run_until_durable();
     assert_eq!(places(&fetch(&mut world, 10, 7, 4000)), [0u64; 0]);
     assert_eq!(places(&fetch(&mut world, 11, 1, 4000)), [11]);
-    world.restart();
+    world.restart_and_check();
     assert_eq!(places(&fetch(&mut world, 59, 7, 4000)), [59]);
     assert_eq!(places(&fetch(&mut world, 60, 7, 4000)), [0u64; 0]);
 }
@@ -164,7 +170,7 @@ fn old_entries_are_read_back_within_the_bounds_that_were_asked_for() {
 fn a_fetch_waits_for_durability_and_never_returns_a_truncated_entry() {
     let mut world = World::new();
     world.entries(1, 5, 100);
-    world.hold();
+    world.hold_completions();
     world.entry(G1, 5, 100);
     world.append();
     world.log.fetch(LogFetch { job: JobId(1), group: G1, from: Slot(5), count: 1, bytes: 1 });
@@ -223,7 +229,7 @@ fn a_failed_write_ends_the_log_and_acknowledges_nothing_more() {
 #[test]
 fn a_full_disk_is_known_before_anything_is_half_written_and_is_survived() {
     let mut world = World::new();
-    world.settle();
+    world.run_until_durable();
     let held: usize =
         world.disk.borrow().paths().iter().map(|p| world.disk.borrow().content(p).unwrap().len()).sum();
     world.disk.borrow_mut().limit(Some(held as u64 + 10_000));
@@ -246,13 +252,14 @@ fn a_full_disk_is_known_before_anything_is_half_written_and_is_survived() {
     assert!(stuck < Ticket(place - 1) && world.log.failed().is_none());
     world.disk.borrow_mut().limit(None);
     world.driver.advance(Duration::from_secs(1));
-    world.settle();
+    world.run_until_durable();
     assert_eq!(world.log.durable(), Ticket(place - 1));
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.history.len(), place as usize - 1);
 }
 
-/// On a copy-on-write file system an overwrite needs space too.
+/// On a copy-on-write file system an overwrite needs space too. The injected errors are `ENOSPC` (28) and
+/// `EDQUOT` (122).
 #[test]
 fn a_batch_that_finds_no_space_is_not_acknowledged_and_is_written_again() {
     let mut world = World::new();
@@ -272,9 +279,9 @@ fn a_batch_that_finds_no_space_is_not_acknowledged_and_is_written_again() {
     assert_eq!(world.log.retry(&mut world.driver), 1);
     pause(&mut world);
     assert_eq!(world.log.retry(&mut world.driver), 1);
-    world.settle();
+    world.run_until_durable();
     assert_eq!((world.log.durable(), world.log.known_space()), (Ticket(4), u64::MAX));
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.history.len(), 4);
 }
 
@@ -282,7 +289,7 @@ fn a_batch_that_finds_no_space_is_not_acknowledged_and_is_written_again() {
 #[test]
 fn the_log_continues_in_its_existing_files_when_it_cannot_create_one() {
     let mut world = World::new();
-    world.settle();
+    world.run_until_durable();
     world.disk.borrow_mut().refuse_files(Some(24));
     let mut place = 1;
     while !world.log.is_disk_full() {
@@ -294,9 +301,9 @@ fn the_log_continues_in_its_existing_files_when_it_cannot_create_one() {
     assert_eq!(world.log.durable().0, place - 1);
     world.disk.borrow_mut().refuse_files(None);
     world.driver.advance(Duration::from_secs(1));
-    world.settle();
+    world.run_until_durable();
     assert!(!world.log.is_disk_full());
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.history.len(), place as usize - 1);
 }
 
@@ -308,7 +315,7 @@ fn the_log_works_without_direct_io_and_preallocation_and_reports_it() {
     assert!(world.log.is_buffered() && world.log.cannot_allocate);
     world.entries(1, 60, 3000);
     assert!(2 < world.log.segment_count());
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.history.len(), 59);
 }
 
@@ -338,7 +345,7 @@ fn on_a_busy_disk_the_next_segment_is_used_before_it_is_fully_zeroed() {
     world.log.recent_latency = Duration::from_secs(3600);
     assert!(zeros_of_the_second_segment(&mut world) < world.options.segment_bytes);
     let length = world.history.len();
-    world.restart();
+    world.restart_and_check();
     assert_eq!(world.history.len(), length);
 }
 
@@ -353,7 +360,7 @@ fn no_record_is_written_to_a_segment_while_zeros_are_in_flight() {
         }
         world.driver.advance(Duration::from_millis(2));
     }
-    world.hold();
+    world.hold_completions();
     (1..=8).for_each(|place| world.append_one(place, 12_000));
     while 1 < world.driver.outstanding() {
         world.driver.finish(1);

@@ -1,5 +1,8 @@
-//! Tests that every command succeeds without faults, and that the check of each property of operations can
-//! fail.
+//! Tests the simulated operators, which run administrative commands: every command succeeds without faults,
+//! and the check of each property of operations can fail.
+//!
+//! A `Swarm` is the configuration of one simulation, and a `World` is the simulated cluster. `violates`
+//! asserts that a check reports the named property as broken.
 
 use super::*;
 use crate::full::{MemberMix, groups};
@@ -9,6 +12,7 @@ use quorate_control::members::Failure;
 use quorate_core::base::GROUP_ONE;
 use quorate_core::crypto::threshold::with_stand_in;
 
+/// Each step has an operation, and the name under which it is recorded as completed.
 #[test]
 fn full_tier_every_operation_succeeds_beside_all_seven_kinds_of_class() {
     use Operation::*;
@@ -82,6 +86,8 @@ fn a_backup_without_an_acknowledged_write_is_a_violation() {
     violates("backups are complete", || world.acknowledged().check(GROUP_ONE, &mut empty));
 }
 
+/// A fault-free world of three nodes whose operators only take backups, from the first configuration that
+/// `is_wanted` accepts.
 fn calm_operations(is_wanted: fn(&Swarm) -> bool) -> World {
     let options = Options { faults: Faults::NONE, nodes: Some(3), ..Options::of(0).with_operations() };
     let mut world = World::new(1, (0..1000).map(|seed| Swarm::of(seed, &options)).find(is_wanted).unwrap());
@@ -105,6 +111,7 @@ fn large_values_are_evicted_and_one_that_is_lost_is_a_violation() {
     assert_ne!(world.large.evicted, 0);
 }
 
+/// A *forced* cluster is one that was made anew from a node's data, without a quorum.
 #[test]
 fn a_forced_cluster_takes_writes_and_one_without_an_acknowledged_write_is_a_violation() {
     let mut world = calm_operations(|_| true);

@@ -1,4 +1,8 @@
 //! Tests that a resize under random writes leaves the new groups with exactly the keys of the old ones.
+//!
+//! Each old group sends its keys to the new groups as a *stream* of numbered batches, called *pieces*. A
+//! *fence* is the log entry that gives a group a version of the catalog. The last fence *freezes* the old
+//! groups, so that they serve no more commands and the copy can finish.
 
 use super::source::{CopyOrder, CopyStep};
 use super::target;
@@ -20,6 +24,7 @@ use quorate_core::crypto::SigningKey;
 use quorate_resp::named::{Name, Owner};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The stores of a class's old and new groups. The test carries the pieces between them.
 struct Rig {
     catalog: Catalog,
     order: CopyOrder,
@@ -28,6 +33,8 @@ struct Rig {
 }
 
 impl Rig {
+    /// A class that is resized from `from` partitions to `to`. The old groups have the ids from 2 on, and the
+    /// new ones follow.
     fn new(from: u32, to: u32) -> Rig {
         let default = Class::new_default(ProtocolKind::DEFAULT, 1, NodeSet(2), level::NEWEST);
         let class = Definition { partitions: from, ..Definition::new("a", ProtocolKind::DEFAULT, "a") };
@@ -61,12 +68,14 @@ impl Rig {
         String::from_utf8(apply_batch(self.store(group), now, 0, batch.into()).bytes).unwrap()
     }
 
+    /// Runs a command in the old group that owns its key.
     fn write(&mut self, line: &str) -> String {
         let (argv, now) = (argv(line), self.now);
         let key = argv.iter().find(|word| word.starts_with(b"a")).unwrap();
         call(self.store(self.order.from.group_of_slot(key_slot(key))), now, 0, &argv)
     }
 
+    /// Fences the new groups, and starts the copy in the old ones.
     fn begin(&mut self) {
         let (fence, order) = (batch(FENCE, &[&self.catalog.encode()]), self.order.clone());
         order.to.groups().for_each(|group| assert_eq!(self.send(group, &fence), "+OK\r\n"));
@@ -82,6 +91,7 @@ impl Rig {
         step
     }
 
+    /// Freezes each old group, and runs its copy to the end.
     fn finish(&mut self) {
         let fence = batch(FENCE, &[&self.catalog.with_phase(Some(Phase::Frozen)).encode()]);
         for group in self.order.from.groups() {
@@ -90,6 +100,7 @@ impl Rig {
         }
     }
 
+    /// The serialised keys of all groups of a class. Checks that each key is in the right group.
     fn contents(&mut self, class: &Class) -> BTreeSet<Vec<u8>> {
         let mut all = BTreeSet::new();
         for group in class.groups() {
@@ -244,6 +255,9 @@ fn a_gap_a_second_stream_and_a_flush_are_noticed() {
     assert!(matches!(rig.step(old), CopyStep::Failed(why) if why.contains("flushed")));
 }
 
+/// A group records the replies to `ONCE` commands, within a quota per user. A user's *horizon* is the newest
+/// creation time of a client id whose record was evicted, and a client that old gets `EXPIRED`. Bob's horizon
+/// must survive the merge, and must not affect Ann.
 #[test]
 fn each_user_keeps_its_records_and_its_horizon_in_a_merge() {
     let (mut rig, [first, second, new]) = (Rig::new(2, 1), [2, 3, 4].map(GroupId));
@@ -307,6 +321,7 @@ fn queued_twice() -> String {
     ask(rig.store(new), "GET a")
 }
 
+/// A *canary* is a deliberate bug that a test must detect. With this one, the `INCR` runs twice.
 #[test]
 fn a_queued_write_whose_result_was_lost_does_not_run_again() {
     assert_eq!(queued_twice(), "\"1\"");

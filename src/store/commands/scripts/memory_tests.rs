@@ -1,5 +1,7 @@
-//! Tests of scripts in a full store, and of freeing the chunks of large values that an entry creates and then
-//! replaces.
+//! Tests scripts in a store that has reached its memory limit, and the freeing of the chunks of large values
+//! that one log entry creates and then replaces.
+//!
+//! `GROUPS` is feature level 3, and `METERING` is 4.
 
 use super::sha1;
 use super::tests::{NOW, batch};
@@ -19,6 +21,8 @@ const RELEASE: &str =
 const GROW: &str =
     "redis.call('DEL', 'none') for i = 1, 500 do redis.call('APPEND', 'grown', ('x'):rep(4000)) end";
 
+/// Wraps a command in one of the ways in which it can arrive: alone, in a transaction, in `ONCE`, or from a
+/// user with a memory quota.
 type Wrap = fn(Vec<u8>) -> Vec<u8>;
 
 fn alone(body: Vec<u8>) -> Vec<u8> {
@@ -29,6 +33,7 @@ fn in_transaction(body: Vec<u8>) -> Vec<u8> {
     encode(Op::Exec, &[&Ticket { connection: 1, token: 0 }.encode(), &body])
 }
 
+/// Wraps a command in `ONCE`, which gives it a name so that a retry does not run it again.
 fn named(body: Vec<u8>) -> Vec<u8> {
     let (command, mut buffer) = (Reader::new(&body).next().unwrap(), [0; _]);
     let id = format!("{}-{}", NOW.0, sha1(&body));
@@ -60,6 +65,9 @@ fn full_store(level: u64) -> Store {
     store
 }
 
+/// The *overdraft* is the amount by which a running script may exceed the limit, here an eighth of 1 MiB.
+/// Each of the `ways` has a wrapper, the store's memory limit in MiB (0 for none), and the expected error
+/// code.
 #[test]
 fn a_full_store_runs_scripts_by_the_rules_of_redis_and_grows_only_by_the_overdraft() {
     let ways: [(Wrap, u32, &str); 4] =
@@ -98,11 +106,13 @@ fn a_full_store_refuses_all_scripts_at_level_3() {
     }
 }
 
+/// A script that creates and deletes a large value `count` times.
 fn scratch_loop(count: usize) -> Vec<u8> {
     let script = "for i = 1, ARGV[1] do redis.call('DEL', 's') redis.call('SETRANGE', 's', 2e6 + i, i) end";
     batch(&[&["EVAL", script, "0", &count.to_string()]])
 }
 
+/// Like `scratch_loop`, as plain commands.
 fn scratch_commands(count: usize) -> Vec<u8> {
     batch(&[&["DEL", "s"], &["SETRANGE", "s", "1100000", "x"]]).repeat(count)
 }

@@ -1,4 +1,8 @@
-//! Tests that a script's run in a reused interpreter equals its run in a new one, as after a restart.
+//! Tests that a script's run in a reused Lua interpreter equals its run in a new one, as after a restart.
+//!
+//! Each thread keeps a *pool* of interpreters. One is either dedicated to a script or, from feature level 5
+//! on, *blank*: it loads any script for one run. `pool::clear` empties the pool, and returns how many of each
+//! kind it had. `METERING` is feature level 4, and `CAPACITY` is 5.
 
 use super::pool;
 use super::tests::ask;

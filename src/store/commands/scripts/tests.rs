@@ -1,5 +1,8 @@
-//! Tests of the script sandbox, of the budgets, and of equal results on all replicas.
-//! `transcripts/scripts.txt` has the replies of Redis.
+//! Tests the sandbox of Lua scripts, their budgets of steps and memory, and that all replicas get equal
+//! results. `transcripts/scripts.txt` has the replies of Redis.
+//!
+//! `GROUPS` is feature level 3, and `METERING` is 4. In expected replies, `:1` is an integer, `"a"` a string,
+//! `[...]` an array, and `-ERR` an error.
 
 use super::cache::SCRIPTS_MAX;
 use super::sha1;
@@ -21,6 +24,7 @@ pub(super) fn ask(store: &mut Store, argv: &[&str]) -> String {
     call(store, NOW, 0, &owned(argv))
 }
 
+/// Runs a script in a new store at feature level 4, and returns its reply.
 pub(super) fn eval(script: &str) -> String {
     eval_at(METERING, script)
 }
@@ -222,6 +226,7 @@ fn ordinary_scripts_that_are_quadratic_in_stock_lua_fit_the_budget() {
     assert_eq!(eval(&format!("local a = 77 if not a then{branches} end return a")), ":-77");
 }
 
+/// Each row has the text to find, the start offset, the expected match, and the steps that the search costs.
 #[test]
 fn a_plain_search_pays_for_each_candidate_and_each_eighth_other_position() {
     for (needle, from, found, steps) in [

@@ -1,5 +1,9 @@
 //! Tests one group's side of a transaction across partitions, message by message. A *part* is the group's
 //! share of the transaction.
+//!
+//! The test plays the coordinator. `Prepare` and `Enqueue` ask for a part's locks, `Run` executes one step,
+//! and `Commit` runs the part's commands and releases the locks. `Inquire` takes a part over from its
+//! coordinator. `CAPACITY` is feature level 5, and `ATOMICITY` is 6.
 
 use crate::Store;
 use crate::table::audit;
@@ -18,6 +22,8 @@ fn batch(line: &str) -> Vec<u8> {
     body
 }
 
+/// Applies a message of the transaction `id` at the time `ms`, and returns the reply. `number` counts the
+/// attempts or steps.
 fn send(store: &mut Store, ms: u64, (id, verb, number): (u8, Verb, u32), body: &[u8]) -> Vec<u8> {
     let message = Message { number, body, ..Message::new(verb, [id; 18]) };
     apply_batch(store, Stamp(ms), 0, message.encode()).bytes
@@ -110,7 +116,7 @@ fn a_waiting_part_gets_its_locks_in_the_entry_that_frees_them() {
     }
 }
 
-/// Transaction 1 has incremented `a` twice, tentatively.
+/// Transaction 1 has incremented `a` twice, tentatively: the writes take effect only with its commit.
 fn with_tentative_writes() -> Store {
     let mut store = Store::new(OPTIONS);
     send(&mut store, 1000, (1, Verb::Enqueue, 1), &part("a", &[]));

@@ -1,11 +1,16 @@
 //! Tests that, in an eventually consistent group, stale replicas and wrong clocks delete no live key.
+//!
+//! A *renewal* extends or removes a key's deadline. `GROUPS` is feature level 3, and `METERING` is level 4.
+//! `group.sides[n] = 1` cuts node n off, `start` restarts a node, `converge` heals the network and lets all
+//! nodes catch up, and `agreed` returns the reply that all nodes give.
 
 use super::*;
 use quorate_core::wire::level::Vote;
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// Node 3 is cut off while node 1 runs `renewal`. It runs `late` after the first deadline.
+/// Node 1 runs `create` and gives `k` a deadline. Node 3 is then cut off while node 1 runs `renewal`. After
+/// the original deadline, node 3 restarts and runs `late`. Returns the group once it has converged.
 fn renewed(mut group: Group, [create, renewal, late]: [&str; 3]) -> Group {
     group.call(1, &format!("{create}; PEXPIRE k 1000"));
     group.converge();
@@ -45,6 +50,8 @@ fn a_renewed_key_survives_a_replica_that_saw_it_expire() {
     }
 }
 
+/// At level 3 a stale replica's expiry deletes a renewed key, and old logs must keep that result. Once all
+/// members have voted for level 4, the key survives.
 #[test]
 fn the_log_of_level_3_keeps_its_meaning_until_the_level_rises() {
     let steps = ["SET k v", "EXPIRE k 3600", "GET k"];
@@ -116,6 +123,8 @@ fn deadlines_that_are_set_under_a_wrong_clock_do_not_end_early() {
     assert_eq!(group.agreed("MGET slow fast past"), "v v nil");
 }
 
+/// A *canary* is a deliberate bug that the tests must detect. This one replicates a key's expiry as a
+/// deletion.
 #[test]
 #[cfg(feature = "canaries")]
 fn the_canary_loses_a_renewed_key() {

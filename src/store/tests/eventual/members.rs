@@ -1,5 +1,8 @@
-//! Tests replicas that join and leave an eventually consistent group. A *move* is one such change of its
-//! hosts.
+//! Tests replicas that join and leave an eventually consistent group.
+//!
+//! The group's replicas are its *hosts*, and a *move* is one change of them. A leaving replica *hands over*:
+//! it passes on the writes that only it has. `group.sides[n] = 1` cuts node n off, `converge` heals the
+//! network and lets all nodes catch up, and `agreed` returns the reply that all nodes give.
 
 use super::*;
 use quorate_consensus::merging::Obstacle;
@@ -75,6 +78,7 @@ impl Group {
         }
         has_ended
     }
+    /// Tells the reachable nodes of the move, runs until it has ended, and tells them that too.
     pub(super) fn finish_move(&mut self) {
         self.tell_reachable();
         let has_ended = |_| {
@@ -196,6 +200,8 @@ fn late_writes_have_one_result_although_only_some_replicas_have_collected_a_tomb
     }
 }
 
+/// Node 2 loses its data, with a write that only node 3 has received. When the removed node 3 hands over, its
+/// own write arrives, but that of node 2 stays lost.
 #[test]
 fn a_former_replica_passes_on_no_lost_write_of_a_host() {
     let mut group = Group::new(3);
@@ -229,7 +235,8 @@ fn operate(group: &mut Group, prng: &mut Prng, awaited: &mut NodeSet, skips_wait
     group.change(leaving.as_slice(), joining.as_slice());
 }
 
-/// Each write is the only one of its key, and is counted in the same batch.
+/// Runs random moves, network splits, restarts and message losses beside writes. Each write adds a unique
+/// member to the set `written` and increments `count` in the same batch, so a lost write shows at the end.
 fn random_moves(seed: u64) {
     let (prng, mut group, skips_wait) = (&mut Prng::from_seed(seed), Group::new(3), seed % 2 == 1);
     let (mut awaited, mut written) = (set(&[]), 0);

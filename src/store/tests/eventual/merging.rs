@@ -1,4 +1,8 @@
-//! Tests the merge rules, tombstones and repairs of an eventually consistent group.
+//! Tests the merge rules, tombstones and repairs (anti-entropy) of an eventually consistent group.
+//!
+//! `isolate_all` cuts all links, `converge` restores them and lets all nodes catch up, and `agreed` returns
+//! the reply that all nodes give. `CONFLICT.LIST` returns a *token* that names the concurrent writes of a key
+//! (`node:counter`), followed by their values.
 
 use super::*;
 
@@ -141,6 +145,7 @@ fn a_repair_costs_under_a_hundredth_of_the_data_if_one_key_in_ten_thousand_diffe
     assert!(0 < moved && 100 * moved < data);
 }
 
+/// Pins the digest of a state at feature level 3 (`GROUPS`).
 #[test]
 fn the_stored_format_of_level_3_is_fixed() {
     let mut group = Group::with(2, level::GROUPS, 16);
@@ -150,6 +155,7 @@ fn the_stored_format_of_level_3_is_fixed() {
     assert_eq!(quorate_core::base::hex::to_hex(&group.node(1).store.digest().0[..8]), "a52a78e9aad4a22f");
 }
 
+/// The last step of each transaction fails, which must undo the earlier steps on every replica.
 #[test]
 fn a_stopped_transaction_reaches_no_replica() {
     const STATE: &str = "GET a; GET n; GET b; HGET h f; HGET h g; PTTL a; DBSIZE";

@@ -1,5 +1,5 @@
-//! Tests the stores of an eventually consistent group, connected by their protocol cores. The simulator
-//! covers whole nodes.
+//! The harness for the tests of eventually consistent groups. It connects stores through their protocol
+//! cores, with a simulated network and clock. The simulator covers whole nodes.
 
 mod expiry;
 mod members;
@@ -31,11 +31,14 @@ struct Node {
     core: Engine,
     out: Outbox,
     store: Store,
+    /// The packets that the store has produced for its core.
     packets: Packets,
+    /// The membership as this node knows it.
     hosts: Hosts,
     origin: Origin,
     sequence: u64,
     replies: Replies,
+    /// How far this node's wall clock is ahead of the true time.
     skew_ms: i64,
 }
 
@@ -43,8 +46,9 @@ struct Group {
     nodes: BTreeMap<u8, Node>,
     /// The newest membership. A node learns it only through `tell`.
     hosts: Hosts,
-    /// Only nodes on the same side have a link.
+    /// The side of a network split that each node is on, by node id. Only nodes on the same side have a link.
     sides: [u8; 8],
+    /// The messages in flight, each after its sender and receiver.
     mail: Vec<(u8, u8, Message)>,
     now: Instant,
     level: u64,
@@ -189,6 +193,7 @@ impl Group {
             .insert(id, Node { core, out, store, packets, hosts, origin, sequence: 0, replies, skew_ms });
     }
 
+    /// Lets `millis` pass, with one turn of each node for every `STEP_MS`.
     fn run(&mut self, millis: u64) {
         for _ in 0..millis.div_ceil(STEP_MS) {
             self.now = self.now.after(Duration::from_millis(STEP_MS));
@@ -196,6 +201,7 @@ impl Group {
         }
     }
 
+    /// Gives a node its clock, links and messages, applies its log, and sends its messages.
     fn turn(&mut self, id: u8) {
         let side = |id: u8| self.sides[usize::from(id)];
         let linked: NodeSet = self
@@ -225,6 +231,7 @@ impl Group {
         }
     }
 
+    /// Whether the node runs and accepts client commands.
     fn serves(&self, id: u8) -> bool {
         self.nodes.get(&id).is_some_and(|node| node.core.service() == Service::Local)
     }
@@ -249,7 +256,7 @@ impl Group {
         render(&replies)
     }
 
-    /// The replies that all nodes give.
+    /// Reads at every node, asserts that the replies are equal, and returns them.
     fn agreed(&mut self, commands: &str) -> String {
         let replies: Vec<String> = self.ids().into_iter().map(|id| self.read(id, commands)).collect();
         assert!(replies.iter().all(|reply| *reply == replies[0]), "{commands}: {replies:?}");
@@ -271,7 +278,7 @@ impl Group {
         assert!((0..300).any(is_quiescent), "the group stays busy");
     }
 
-    /// Only the version vector may be left.
+    /// Converges, and asserts that no node stores more than its version vector.
     fn assert_empty(&mut self) {
         self.converge();
         for (id, Node { store, .. }) in &self.nodes {

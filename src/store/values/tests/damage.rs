@@ -1,4 +1,6 @@
-//! Compares a store whose disk reads fail at arbitrary points with one that has everything in memory.
+//! Compares a store whose disk reads fail at arbitrary points (`cold`) with one that has everything in memory
+//! (`warm`). A failed read stands for a damaged value, and setting `reads_left` to `None` for its repair. A
+//! read is *unforeseen* if it was not prefetched before the command ran.
 
 use super::*;
 use crate::tests::support::{ORIGIN, apply_batch, entry_after};
@@ -121,6 +123,8 @@ fn an_index_that_meets_a_damaged_value_unforeseen_goes_on_after_the_repair() {
     assert_eq!(ask(&mut host.store, "FT.SEARCH i * LIMIT 0 0"), "[:600]");
 }
 
+/// A *marker* is a log entry without commands. Its timestamp can still expire a field, and thus cause a disk
+/// read.
 #[test]
 fn a_marker_that_expires_a_field_of_a_damaged_hash_can_run_again() {
     let mut host = Host::new(0);

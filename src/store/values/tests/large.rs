@@ -1,5 +1,6 @@
-//! Tests the memory use of commands on collections that are many times larger than the cache. The *slack* is
-//! the amount by which the cache may exceed its limit.
+//! Tests the memory use of commands on collections that are many times larger than the cache of on-disk
+//! values. The *slack* is the amount by which the cache may exceed its limit. In the lists of commands, `|`
+//! separates the cases and `;` the steps of a transaction. `expand` and `arguments` explain the placeholders.
 
 use super::*;
 use crate::Replies;
@@ -7,6 +8,7 @@ use crate::tests::support::{apply_batch, call};
 use quorate_resp::transaction::Ticket;
 use quorate_resp::{Op, batch};
 
+/// The number of elements in each collection.
 const LEN: usize = 1500;
 /// Half the slack and a few pages, on top of the slack itself.
 const EXCESS_BYTES_MAX: u64 = 160 << 10;
@@ -48,7 +50,9 @@ impl Pair {
         pair
     }
 
-    /// Runs the commands, as a transaction if they are several. Returns the reply.
+    /// Runs the commands on both stores, as a transaction if they are several. Asserts that the replies and
+    /// the work are equal, and that the small cache exceeds its limit by at most `excess_max` bytes. Returns
+    /// the beginning of the reply.
     fn check(&mut self, lines: &str, excess_max: u64) -> String {
         let (mut steps, mut body) = (Vec::new(), Vec::new());
         lines.split(';').for_each(|line| _ = command(&mut steps, 0, &arguments(line, self.width)));
@@ -126,7 +130,8 @@ fn streams_need_no_more_than_the_slack() {
     );
 }
 
-/// The results take more than one batch, and replace their own sources.
+/// The results take more than one batch, and replace their own sources. Each row has a command and its
+/// integer reply.
 #[test]
 fn set_operations_need_no_more_than_a_window() {
     let mut pair = Pair::filled(&["SADD s #~"], 12_000);

@@ -1,4 +1,9 @@
 //! Compares a store that keeps its long values on disk with one that has everything in memory.
+//!
+//! The values are stored in *segments* (files), and a *row* describes each value. A *cold* value is only on
+//! disk, and a *warm* store caches all values. A command's cold values are *prefetched* before it runs; any
+//! other read *blocks*. A *checkpoint* here is a snapshot that refers to the values on disk, and a *delta* is
+//! one that holds only the changes since the previous checkpoint.
 
 mod damage;
 mod large;
@@ -21,6 +26,7 @@ struct Disk {
     reads_left: Option<usize>,
 }
 
+/// An in-memory implementation of the value files.
 #[derive(Clone, Default)]
 struct Memory(Arc<Mutex<Disk>>);
 
@@ -55,13 +61,14 @@ impl Files for Memory {
     }
 }
 
-/// Plays the node's role for one store.
+/// A store with its value files. It does the disk work that a node would do for the store.
 pub(crate) struct Host {
     pub store: Store,
     pub values: Arc<Values>,
     disk: Memory,
-    /// The newest checkpoint, and its files from the newest on.
+    /// The id of the newest checkpoint.
     id: SnapshotId,
+    /// The files of that checkpoint: its deltas, newest first, and then the full snapshot.
     chain: Vec<Vec<u8>>,
 }
 
@@ -81,7 +88,8 @@ impl Host {
         self.values.write_now(true).unwrap();
     }
 
-    /// Evicts, writes and collects.
+    /// Finishes all background work: evicts values until the cache fits, writes them to disk, and
+    /// garbage-collects segments.
     pub fn settle(&mut self) {
         self.store.drop_step(usize::MAX);
         while self.values.is_cache_full() {
@@ -148,6 +156,7 @@ impl Host {
         self.chain[0].len()
     }
 
+    /// The snapshot that results from merging the files of `chain`, from `offset` on.
     fn merged(&self, offset: u64) -> Vec<u8> {
         let mut source = |layer: usize, offset: u64, length: usize| {
             Ok(self.chain[layer].iter().skip(offset as usize).take(length).copied().collect())
@@ -178,6 +187,7 @@ pub(crate) const COMMANDS: &str = "SET sK V|SET sK V PX 9000|SET sK V NX|SET sK 
     EVAL return(redis.call('GET','sK')) 0|RPUSH list V V V|LPOP list 2|LSET list N V|LREM list 1 V|COPY list copy REPLACE|LINDEX copy N|\
     HSET hash N V|HDEL hash N|ZADD zset N N-V|ZREMRANGEBYRANK zset N N|SADD set N-V|SPOP set|XADD stream MAXLEN 300 * f V";
 
+/// Makes a random command from a pattern of `COMMANDS`.
 pub(crate) fn line(pattern: &str, prng: &mut Prng) -> String {
     let (name, rest) = pattern.split_once(' ').unwrap_or((pattern, ""));
     let word = |word: &str| {
@@ -225,6 +235,7 @@ fn replies_digests_and_restarts_do_not_depend_on_the_cache() {
     assert_eq!((cold.values.cached_bytes(), warm.values.counters.cold_reads.get()), (0, 0));
 }
 
+/// A host with 300 strings and five collections of 300 elements, whose long values are only on disk.
 fn filled() -> Host {
     let (mut host, value) = (Host::new(0), "v".repeat(150));
     for n in 0..300 {
@@ -277,7 +288,7 @@ fn a_delta_has_what_changed_and_space_returns_with_the_next_checkpoint() {
 }
 
 #[test]
-fn a_corrupt_value_is_no_reply() {
+fn a_corrupt_value_is_never_returned() {
     let mut host = filled();
     lock(&host.disk.0).segments.values_mut().flatten().for_each(|byte| *byte ^= 1);
     assert!(matches!(host.prefetch("GET s1").1, Readiness::Failed(why) if why.ends_with("it is corrupt")));
@@ -287,7 +298,7 @@ fn a_corrupt_value_is_no_reply() {
 }
 
 #[test]
-fn a_backup_has_its_first_state_and_leaves_the_cache_alone() {
+fn a_backup_has_the_state_at_its_start_and_does_not_fill_the_cache() {
     let mut host = filled();
     host.values.cache_bytes.set(u64::MAX);
     let (expected, sessions) = (ask(&mut host.store, "MGET s1 s299"), host.store.sessions().clone());
@@ -319,6 +330,7 @@ fn checkpoints_and_deltas_keep_their_format() {
     assert_eq!(host.recovered().ask("MGET s t short").0, host.ask("MGET s t short").0);
 }
 
+/// Each row has a command, and whether a full group refuses it.
 #[test]
 fn a_full_group_refuses_growth_and_allows_the_rest() {
     use quorate_core::machine::StateMachine;
@@ -373,6 +385,9 @@ fn indexes_read_cold_documents_without_blocking_and_give_the_same_replies() {
     );
 }
 
+/// An index counts a cold document's memory by an upper bound until it has read the document. Each row has
+/// the memory limit in MiB, the length of a new value, the expected reply, and whether the store had to read
+/// the documents to decide.
 #[test]
 fn bounds_on_the_charges_of_cold_documents_change_no_reply() {
     let mut host = Host::new(0);

@@ -1,5 +1,10 @@
-//! Tests in which three ledgers ship one group under crashes, lost reports and outages. Every time that a
-//! ledger claims to be restorable must be so according to the `Timeline` of the shipped objects.
+//! Tests the ledgers of a continuous backup on three nodes, under crashes, lost reports and outages of the
+//! destination.
+//!
+//! A node's *ledger* tracks how far each group's log is *shipped* (uploaded), and decides what the node ships
+//! next. A *row* describes a shipped run of entries, a *checkpoint* is a shipped snapshot, the *plan* holds
+//! the backup's settings, and a *gap* is a time span that cannot be restored. Every time that a ledger claims
+//! to be restorable must be so according to the `Timeline` of the shipped objects.
 
 use super::super::Timeline;
 use super::super::objects::{Checkpoint, Row};
@@ -24,6 +29,7 @@ struct World {
     /// The time of each committed entry.
     log: Vec<u64>,
     nodes: [Option<Node>; 3],
+    /// The rows of each shipped object.
     objects: Vec<Vec<Row>>,
     checkpoints: Vec<Checkpoint>,
     is_unreachable: bool,
@@ -43,6 +49,8 @@ impl World {
             Some(Node { ledger: Ledger::new(NodeId(at as u8 + 1), plan, self.now), replica, budget });
     }
 
+    /// Simulates one second: commits `writes` entries, and lets each running node ship and report. One report
+    /// in ten is lost.
     fn second(&mut self, prng: &mut Prng, writes: u64) {
         for _ in 0..writes {
             self.log.push(self.now + 1);
@@ -90,7 +98,7 @@ impl World {
         }
     }
 
-    /// Returns the gaps that the first node knows.
+    /// Checks the first node's claims against the shipped objects, and returns the gaps that it knows.
     fn check(&self, seed: u64) -> Vec<[u64; 2]> {
         let mut timeline = Timeline::new(&self.checkpoints, &BTreeMap::new());
         self.objects.iter().enumerate().for_each(|(object, rows)| timeline.add(object, rows));
@@ -147,6 +155,8 @@ fn every_gap_of_a_long_outage_is_named_and_ends() {
     assert!(25 < (0..50).filter(|seed| !run(*seed, 60).is_empty()).count());
 }
 
+/// A node without saved progress finds checkpoints that the shipped log does not continue. It reports a gap
+/// only if they were taken after its plan began. Each row has that beginning and the expected gaps.
 #[test]
 fn nodes_without_a_record_name_the_gap_after_a_checkpoint_of_their_plan() {
     let checkpoint = |slot, taken_ms| Checkpoint {

@@ -1,10 +1,12 @@
-//! Checks that a class with partitions gives the same replies as a single store.
+//! Checks that a class with partitions gives the same replies as a single store. `Twins::ask` sends commands
+//! to a cluster of each kind, and asserts that the replies are equal.
 
 use super::*;
 
-/// `@` is a key, and `#` a digit.
+/// A write for each data type. In all templates, `@` stands for a random key and `#` for a random digit.
 const WRITES: [&str; 6] =
     ["SET @ #", "RPUSH @ # #", "SADD @ # # #", "ZADD @ # # # #", "XADD @ #-# f #", "JSON.SET @ $ {\"n\":#}"];
+/// Further commands for each data type, in the order of `WRITES`, separated by `|`.
 const COMMANDS: [&str; 6] = [
     "MSET @ # @ #|MSET @ # @|MSETNX @ # @ #|MGET @ @ @|INCR @|GET @|HSET @ # #|HGETALL @",
     "LMOVE @ @ LEFT RIGHT|LMOVE @ @ UP LEFT|RPOPLPUSH @ @|LMPOP 3 @ @ @ RIGHT COUNT 2|LRANGE @ 0 -1",
@@ -13,9 +15,11 @@ const COMMANDS: [&str; 6] = [
     "XREAD COUNT 2 STREAMS @ @ # #|XGROUP CREATE @ g 0 MKSTREAM|XREADGROUP GROUP g c STREAMS @ @ > >|XPENDING @ g|XRANGE @ - +",
     "JSON.MGET @ @ $.n|JSON.MSET @ $.n # @ $.m #|JSON.MSET @ $ {} @ $ {}|JSON.GET @",
 ];
+/// Commands for keys of any type.
 const GENERAL: &str = "DEL @ @|EXISTS @ @ @|RENAME @ @|RENAMENX @ @|COPY @ @|COPY @ @ REPLACE|EXPIREAT @ 9999999999#|EXPIRETIME @|\
     EVAL return{redis.pcall('INCR',KEYS[1]),redis.call('TYPE',KEYS[2]),redis.pcall('RENAME',KEYS[1],KEYS[3]),redis.call('MGET',unpack(KEYS))} 3 @ @ @";
 
+/// Makes a random command, mostly for the data type with the index `usual`.
 fn draw(prng: &mut Prng, usual: usize) -> String {
     let kind = if prng.chance(1, 12) { prng.below(6) as usize } else { usual };
     let choices =
@@ -72,6 +76,7 @@ fn a_script_is_told_to_declare_its_keys() {
     }
 }
 
+/// The number of log entries in each group must not grow with the length of the pipeline.
 #[test]
 fn a_pipeline_takes_a_constant_number_of_rounds() {
     let rounds = [10, 200].map(|length| {

@@ -1,11 +1,17 @@
-//! Transactions whose coordinators contend, pause and die.
+//! Tests transactions across partitions whose coordinators contend, pause and die. A *coordinator* is the
+//! part of a front end that locks the keys in each group and then commits there.
+//!
+//! The keys `b`, `c`, `d` and `a` are in groups 1 to 4. `stalled` lists the (node, group) pairs between which
+//! no batch passes, and `lossy` those whose writes run but report an unknown outcome. In each millisecond of
+//! `run_for`, each group runs one batch of each node.
 
 use super::*;
 use quorate_core::base::canary::Canary;
 
-/// Locks have a queue only at the second of these feature levels.
+/// Feature level 5 and the newest one. Only at the latter do transactions queue for locks.
 const LEVELS: [u64; 2] = [level::MINIMUM, level::NEWEST];
 
+/// A cluster of three nodes and four partitions, with one client on each node.
 fn three(level: u64) -> (Cluster, [Client; 3]) {
     let mut cluster = Cluster::at_level(3, 4, level);
     let clients = [0, 1, 2].map(|node| cluster.connect(node));
@@ -13,7 +19,12 @@ fn three(level: u64) -> (Cluster, [Client; 3]) {
 }
 
 /// Checks that the scenario gives `expected`, and a different result when the canary (an injected bug) is on.
-pub(super) fn guards(canary: Canary, expected: &str, levels: &[u64], scenario: fn(u64) -> String) {
+pub(super) fn assert_detects_canary(
+    canary: Canary,
+    expected: &str,
+    levels: &[u64],
+    scenario: fn(u64) -> String,
+) {
     for level in levels {
         assert_eq!(scenario(*level), expected, "without {canary:?} at level {level}");
         #[cfg(feature = "canaries")]
@@ -51,7 +62,7 @@ fn a_coordinator_can_stop_between_any_two_messages_and_return_later() {
 
 #[test]
 fn a_read_waits_for_a_commit_that_has_reached_another_partition() {
-    guards(Canary::ReadIgnoresLocks, "$1 1$1 1", &LEVELS, |level| {
+    assert_detects_canary(Canary::ReadIgnoresLocks, "$1 1$1 1", &LEVELS, |level| {
         let (mut cluster, [first, second, _]) = three(level);
         cluster.send(first, "MSET a 1 b 1");
         cluster.run_for(1);
@@ -63,7 +74,7 @@ fn a_read_waits_for_a_commit_that_has_reached_another_partition() {
 
 #[test]
 fn a_write_stays_behind_an_earlier_one_that_waits_for_a_lock() {
-    guards(Canary::BatchOvertakesLocked, "$-1", &LEVELS, |level| {
+    assert_detects_canary(Canary::BatchOvertakesLocked, "$-1", &LEVELS, |level| {
         let (mut cluster, [first, second, third]) = three(level);
         cluster.stalled = vec![(0, 1), (1, 4)];
         for (client, command) in [(first, "MSET a 1 b 1"), (second, "SET a 2"), (second, "SET {a}later 2")] {
@@ -76,9 +87,11 @@ fn a_write_stays_behind_an_earlier_one_that_waits_for_a_lock() {
     });
 }
 
+/// A group's share of a transaction (its *part*) arrives only after the transaction was aborted. The group
+/// must refuse it, and the coordinator's next attempt must write both keys.
 #[test]
 fn a_part_that_comes_after_the_abort_is_refused() {
-    guards(Canary::PreparedAfterAbort, "+OK*2 $1 1 $1 1", &LEVELS, |level| {
+    assert_detects_canary(Canary::PreparedAfterAbort, "+OK*2 $1 1 $1 1", &LEVELS, |level| {
         let (mut cluster, [first, second, _]) = three(level);
         cluster.stalled = vec![(0, 1)];
         cluster.send(first, "MSET a 1 b 1");
@@ -94,7 +107,7 @@ fn a_part_that_comes_after_the_abort_is_refused() {
 
 #[test]
 fn a_coordinator_that_has_lost_the_answers_to_its_commit_does_not_run_the_transaction_again() {
-    guards(Canary::AbortOnTimeout, "*2 $1 1 $1 1", &LEVELS, |level| {
+    assert_detects_canary(Canary::AbortOnTimeout, "*2 $1 1 $1 1", &LEVELS, |level| {
         let (mut cluster, [first, second, _]) = three(level);
         cluster.send(first, "MULTI; INCR a; INCR b; EXEC");
         cluster.run_for(1);

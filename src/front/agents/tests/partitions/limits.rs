@@ -1,10 +1,16 @@
-//! A limit that stops a transaction or script in one partition leaves nothing in any.
+//! Tests that a transaction or script that a limit stops in one partition leaves no write in any partition.
+//! This holds from feature level 6 on, but not at level 5 (`CAPACITY`).
+//!
+//! The keys `b`, `c`, `d` and `a` are in groups 1 to 4. `assert_detects_canary` runs a scenario that must
+//! give the expected text, and must give another with the *canary*, an injected bug.
 
-use super::faults::guards;
+use super::faults::assert_detects_canary;
 use super::*;
 use quorate_core::base::canary::Canary;
 
+/// A command that exceeds the size limit of a string, and thus stops its transaction.
 const STOP: &str = "SETRANGE d 300000000 x";
+/// The reads that show whether anything has changed.
 const STATE: &str = "MGET a b c d; LRANGE {a}list 0 -1; PTTL b; DBSIZE";
 
 fn filled(level: u64) -> (Cluster, [Client; 2]) {
@@ -26,6 +32,8 @@ fn has_no_effect(level: u64, commands: &str) -> bool {
     says_so && cluster.ask(other, STATE) == before
 }
 
+/// Transactions and scripts that write in several partitions, and then exceed a limit or use an undeclared
+/// key.
 fn stopped_commands() -> [String; 6] {
     let writes = "redis.call('LPOP',KEYS[1]) redis.call('DEL',KEYS[2]) redis.call('SET',KEYS[3],1)";
     [
@@ -48,14 +56,14 @@ fn a_limit_in_one_partition_undoes_the_writes_in_all() {
 
 #[test]
 fn a_group_grants_its_locks_only_if_its_share_fits() {
-    guards(Canary::GrantWithoutRehearsal, "true", &[level::NEWEST], |level| {
+    assert_detects_canary(Canary::GrantWithoutRehearsal, "true", &[level::NEWEST], |level| {
         has_no_effect(level, &stopped_commands()[0]).to_string()
     });
 }
 
 #[test]
 fn all_groups_drop_their_writes_when_a_step_is_stopped() {
-    guards(Canary::StopKeepsOtherWrites, "true", &[level::NEWEST], |level| {
+    assert_detects_canary(Canary::StopKeepsOtherWrites, "true", &[level::NEWEST], |level| {
         has_no_effect(level, &stopped_commands()[1]).to_string()
     });
 }

@@ -1,6 +1,11 @@
-//! Listings and searches beside transactions across partitions.
+//! Tests that *listings* (reads of all partitions, such as `KEYS` and `DBSIZE`) and searches never see half
+//! of a transaction across partitions.
+//!
+//! The keys `b`, `c`, `d` and `a` are in groups 1 to 4. `stalled` lists the (node, group) pairs between which
+//! no batch passes. `assert_detects_canary` runs a scenario that must give the expected text, and must give
+//! another with the *canary*, an injected bug.
 
-use super::faults::guards;
+use super::faults::assert_detects_canary;
 use super::*;
 use quorate_core::base::canary::Canary;
 use quorate_resp::coordination::{Message, Part, Verb};
@@ -20,7 +25,7 @@ fn with_one_document() -> (Cluster, [Client; 3]) {
 #[test]
 fn a_listing_waits_for_a_commit_that_has_reached_another_partition() {
     let expected = "*1 $1 b|:1|*2 :1 $1 b";
-    guards(Canary::ListingIgnoresBalance, expected, &[level::NEWEST], |_| {
+    assert_detects_canary(Canary::ListingIgnoresBalance, expected, &[level::NEWEST], |_| {
         let reply = |read| {
             let (mut cluster, [first, second, _]) = with_one_document();
             cluster.send(first, "MULTI; DEL a; HSET b t tea; EXEC");
@@ -85,8 +90,10 @@ fn a_listing_that_meets_no_commit_adds_no_entry() {
     assert_eq!(cluster.entries, 0);
 }
 
-/// A listing checks that the groups' balances sum to zero, which shows that it has seen no half of a
-/// transaction. A forced recovery can lose a transaction in one partition, and the sum then stays off.
+/// Each commit adds amounts that sum to zero to the *balances* of its groups. A listing checks that the
+/// balances sum to zero, which shows that it has seen no half of a transaction. A forced recovery can lose a
+/// transaction in one partition, and the sum then stays off. Only a node's first listing after that may need
+/// log entries.
 #[test]
 fn a_lasting_imbalance_costs_a_node_only_its_first_listing() {
     let (mut cluster, [first, ..]) = with_one_document();

@@ -1,4 +1,6 @@
-//! Several front ends with their coordinators, over real stores without a log. The test decides when each batch runs.
+//! The harness for the tests of commands across partitions: several front ends over real stores without a
+//! log. Each front end has a *coordinator*, which runs such a command as a transaction with locks and
+//! two-phase commit. The test decides when each batch runs.
 
 mod commands;
 mod faults;
@@ -20,10 +22,14 @@ use std::borrow::BorrowMut;
 /// A node and one of its connections.
 type Client = (usize, Fd);
 
+/// The front end of one node.
 struct Member {
     front_end: FrontEnd,
+    /// The group that the front end's next requests are for.
     selected: u32,
+    /// How long the node has been paused in total. Its clock is behind by that much.
     paused_ms: u64,
+    /// The submitted batches that have not run yet, each with its group.
     queue: Vec<(u32, Demand)>,
     transactions: Arc<crate::shared::transactions::Transactions>,
     _announced: Vec<Arc<()>>,
@@ -158,6 +164,7 @@ impl Cluster {
         self.entries += 1;
     }
 
+    /// Runs a request, and returns its answer. `way` is the sending node and the group.
     fn execute(&mut self, way: (usize, u32), request: Demand) -> Answer {
         let mut out = Replies::default();
         match request {
@@ -225,6 +232,7 @@ impl Cluster {
         Some(String::from_utf8_lossy(&std::mem::take(output)).replace("\r\n", " ").trim_end().to_owned())
     }
 
+    /// Runs the cluster until the client has `count` replies, and returns them.
     fn wait(&mut self, client: Client, count: usize) -> String {
         let next = |_| {
             self.run_for(1);
@@ -238,6 +246,7 @@ impl Cluster {
         self.wait(client, commands.split("; ").count())
     }
 
+    /// Checks the stores' invariants, and that both replicas of each group are equal.
     fn check(&mut self) {
         for [store, silent] in &mut self.stores {
             store.check();
@@ -259,6 +268,7 @@ impl Twins {
         }))
     }
 
+    /// Sends the commands to both clusters, asserts that the replies are equal, and returns them.
     fn ask(&mut self, commands: &str) -> String {
         let [one, four] = self.0.each_mut().map(|(cluster, client)| cluster.ask(*client, commands));
         assert!(one == four, "{commands:.600}\none:  {one:.900}\nfour: {four:.900}");

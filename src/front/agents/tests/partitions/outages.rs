@@ -1,10 +1,13 @@
-//! Tests transactions across partitions while group 1, which has the key `b`, is unavailable.
+//! Tests transactions across partitions while group 1, which has the key `b`, is unavailable. Commands that
+//! need neither that group nor a locked key must not wait. The keys `c`, `d` and `a` are in groups 2 to 4,
+//! and `{a}x` is in the group of `a`.
 
 use super::*;
 
 /// A wait for the partition, or for a lock that it keeps, would take at least 200 ms.
 const PROMPT_MS: u64 = 60;
 
+/// Makes group 1 unreachable for all nodes.
 fn stall(cluster: &mut Cluster) {
     cluster.stalled = (0..cluster.members.len()).map(|node| (node, 1)).collect();
 }
@@ -59,6 +62,7 @@ fn commands_of_every_kind_go_on_beside_a_lock_and_a_client_that_waits_for_it() {
     cluster.check();
 }
 
+/// Each row has a command that must wait, and another client's command that must not.
 #[test]
 fn a_connection_does_not_wait_with_another_whose_commands_are_in_the_same_batch() {
     for (waiting, free) in [

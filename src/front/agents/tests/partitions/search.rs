@@ -1,4 +1,5 @@
-//! An index over four partitions answers as one over a single partition does.
+//! Tests that a search index over four partitions answers as one over a single partition does. `Twins::ask`
+//! sends commands to a cluster of each kind, and asserts that the replies are equal.
 
 use super::*;
 use quorate_resp::batch;
@@ -18,6 +19,7 @@ const QUERIES: [&str; 11] = [
     "(tea)=>[KNN 7 @v $q AS d]",
     "@v:[VECTOR_RANGE 50 $q]=>{$YIELD_DISTANCE_AS: d}",
 ];
+/// Options for `FT.SEARCH`.
 const PAGES: [&str; 6] = [
     "WITHSCORES",
     "LIMIT 0 0",
@@ -26,6 +28,7 @@ const PAGES: [&str; 6] = [
     "NOCONTENT LIMIT 3 50",
     "SORTBY d DESC",
 ];
+/// Stages for `FT.AGGREGATE`.
 const PIPELINES: [&str; 4] = [
     "ADDSCORES GROUPBY 1 @g REDUCE AVG 1 @__score REDUCE COUNT_DISTINCT 1 @n",
     "LOAD * APPLY @n/3 AS third FILTER @third>2 SORTBY 2 @third DESC LIMIT 4 30",
@@ -124,7 +127,8 @@ fn an_index_of_level_3_and_older_syntax_get_the_replies_of_one_partition() {
     );
     assert_eq!(created, "+OK +OK +OK");
     for index in ["new", "old"] {
-        // Only the new index obeys its options.
+        // Only the new index obeys its options. Each row has a command, its arguments, and whether it is
+        // accepted.
         let is_old = index == "old";
         for (name, rest, is_accepted) in [
             ("SEARCH", "@t:running WITHSCORES", is_old),

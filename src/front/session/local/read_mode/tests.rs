@@ -1,4 +1,7 @@
-//! Read modes at a session without sockets.
+//! Tests `CLIENT READMODE` on a session without sockets. A *read mode* says how stale a connection's reads
+//! may be. The tests check which path each batch takes: the log, a linearizable read, or a read in the
+//! connection's mode. A run stops as `Waiting` if a command needs earlier replies, and as `Starved` when its
+//! input is used up.
 
 use crate::replies::plan::Settled;
 use crate::session::Stop;
@@ -57,7 +60,7 @@ fn a_batch_has_one_mode_and_a_change_waits_for_earlier_commands() {
 }
 
 #[test]
-fn a_remaining_time_is_read_through_the_log_whose_time_stands_still_without_writes() {
+fn ttl_reads_go_through_the_log_to_advance_its_time() {
     for (command, way) in [
         ("PTTL a", "log"),
         ("HTTL a FIELDS 1 f", "log"),

@@ -1,4 +1,9 @@
-//! Tests that the check of each property of the eventual class can fail.
+//! Tests the simulation of an eventually consistent class: each property's check can fail, and scenarios of
+//! rare faults pass.
+//!
+//! `violates` asserts that a run breaks the named property. A *canary* is an injected bug. `run` simulates
+//! one seed, `runs` the seeds of the regular suite, and `swarm(n)` configures a cluster for the simulator. A
+//! *repair* fetches the updates that a replica has missed, and a *renewed* key has had its deadline extended.
 
 use super::*;
 use crate::violation::violates;

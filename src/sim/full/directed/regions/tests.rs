@@ -1,4 +1,8 @@
-//! The tests that need the simulation's internals. `tests/regions.rs` runs the other scenarios.
+//! Tests of hierarchical consensus that need the simulation's internals. `tests/regions.rs` runs the other
+//! scenarios.
+//!
+//! Each region runs Raft, and its leader speaks for it in a PBFT group of all regions, which holds the
+//! *global* keys. `violates` asserts that a run breaks the named property.
 
 use super::*;
 
@@ -11,6 +15,8 @@ fn full_tier_a_global_write_takes_four_wan_delays_and_a_regional_write_none() {
     }
 }
 
+/// With either *canary* (injected bug), a region's leader sends PBFT messages before the region's log is
+/// committed or replayed. `leaders_change` is the scenario that must expose that.
 #[cfg(feature = "canaries")]
 #[test]
 fn a_region_that_speaks_too_early_contradicts_itself() {

@@ -1,4 +1,7 @@
-//! Tests the replies and errors of the search commands.
+//! Tests the replies and errors of the search commands (`FT.*`).
+//!
+//! `ask` runs a command line and renders its reply: `:1` is an integer, `"a"` a bulk string, `+a` a simple
+//! string, `[...]` an array, and `{...}` a map.
 
 use super::{ask, blob, keys, store_with};
 use crate::Store;
@@ -21,6 +24,8 @@ fn hashes() -> Store {
     ])
 }
 
+/// Each row has a query and the numbers of the documents that it finds, in order: "21" means `d:2` and then
+/// `d:1`.
 #[test]
 fn each_kind_of_clause_finds_its_documents() {
     let mut store = hashes();

@@ -1,4 +1,7 @@
-//! Tests the limits on the work of searches.
+//! Tests the limits on the work of searches. They apply from feature level 4 (`METERING`) on, and not at
+//! level 3 (`GROUPS`).
+//!
+//! `prepare` does one bounded step of a batch's searches before the batch runs.
 
 use super::{ask, keyspace, store_at};
 use crate::commands::search::BatchKind;
@@ -40,6 +43,8 @@ fn a_costly_scan_is_refused_whatever_the_history_of_the_index() {
     assert_eq!(ask(&mut store, &costly), r#"[:1 "long"]"#);
 }
 
+/// The entry has six costly searches and a `COPY`. Each row has the feature level, whether the entry is
+/// prepared first, and how many searches are answered.
 #[test]
 fn the_searches_of_an_entry_share_a_limit_that_does_not_affect_its_writes() {
     let mut body = Vec::new();

@@ -1,4 +1,7 @@
-//! Tests how index definitions and documents are parsed.
+//! Tests how search index definitions and documents are parsed.
+//!
+//! An index keeps the rules of the feature level that created it. `old_store_with` makes a store at level 3,
+//! and `store_with` one at the newest level. `METERING` is level 4, and `CAPACITY` is 5.
 
 use super::{ask, blob, keys, old_store_with, store_at, store_with};
 use crate::commands::search::text::{LANGUAGES, Pattern};
@@ -107,6 +110,8 @@ fn info_shows_options_implied_flags_and_the_failures_of_each_field() {
     assert!(!old.contains("field statistics"));
 }
 
+/// Each row has a definition, a write, a query, and the start of the reply at level 3 and at the newest
+/// level.
 #[test]
 fn an_index_keeps_the_rules_of_the_level_that_created_it() {
     let json = r#"JSON.SET a $ "{\"t\":\" x\"}""#;
@@ -138,6 +143,8 @@ fn level_4_refuses_what_nofields_and_nooffsets_forbid() {
     assert!(ask(store, r#"FT.SEARCH i "\"x y\"""#).starts_with("-ERR the index has NOOFFSETS"));
 }
 
+/// Each row has the element type, the JSON value, the query vector, and the number of matches at level 3 and
+/// at the newest level.
 #[test]
 fn json_vectors_take_the_type_of_their_field() {
     for (element, value, query, before, after) in [

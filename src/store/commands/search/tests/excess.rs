@@ -1,4 +1,8 @@
-//! Tests that no limit on indexing silently leaves a document out of an index.
+//! Tests that no limit on indexing silently leaves a document out of a search index. The write, the index
+//! definition or the search fails instead.
+//!
+//! This holds from feature level 6 (`ATOMICITY`) on. `CAPACITY` is level 5, and `reopened` restarts a store
+//! at another level.
 
 use super::levels::reopened;
 use super::{ask, run_all, store_at, store_with};
@@ -18,10 +22,12 @@ fn send(store: &mut Store, argv: &[&str]) -> String {
     call(store, store.timestamp(), 0, &Vec::from_iter(argv.iter().map(|word| word.as_bytes().to_vec())))
 }
 
+/// A text of half the bytes that an index takes from one document.
 fn half() -> String {
     "x".repeat(INDEXED_BYTES_MAX / 2)
 }
 
+/// A JSON document that is too deep for the index `RECURSIVE`.
 fn deep() -> String {
     format!(r#"{{"o":"ann","a":{}{}}}"#, "[".repeat(120), "]".repeat(120))
 }
@@ -34,6 +40,7 @@ fn assert_refused(reply: &str) {
     );
 }
 
+/// Copies a key with `DUMP` and `RESTORE`, and returns the reply of the latter.
 fn restore(store: &mut Store, from: &str, to: &str) -> String {
     let mut replies = Replies::default();
     store.read(&batch_of(&[&format!("DUMP {from}")]), &mut replies);
@@ -112,6 +119,8 @@ fn a_value_of_the_wrong_type_is_stored_and_left_out_as_in_redis() {
     assert_eq!(ask(store, "FT.SEARCH i * NOCONTENT"), r#"[:1 "b"]"#);
 }
 
+/// Each row has a command that fails, and whether the cause is a limit. Only a limit undoes the transaction's
+/// earlier `SET`.
 #[test]
 fn a_limit_of_search_or_json_undoes_its_transaction() {
     let store = &mut store_with(&[RECURSIVE, "FT.CREATE i SCHEMA t TEXT", "JSON.SET j $ {}"]);

@@ -1,4 +1,8 @@
-//! Tests the recovery from panics while indexing and searching.
+//! Tests the recovery from panics while indexing and searching. The search code calls `inject` at named
+//! sites, and it panics at the one that `FAULT` selects.
+//!
+//! `index_step` and `graph_step` do one step of building the indexes and their HNSW graphs, and return false
+//! when nothing is left.
 
 use super::steps::filled;
 use super::{ask, blob, keys, keyspace, store_with};

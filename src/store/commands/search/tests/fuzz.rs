@@ -1,4 +1,5 @@
-//! Seeded fuzzing of the parsers: any input gets one whole reply.
+//! Fuzzes the parsers of search queries, expressions and options with seeded mutations. Any input must get
+//! one whole reply.
 
 use super::store_with;
 use crate::tests::support::call;

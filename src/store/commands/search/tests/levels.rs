@@ -1,5 +1,9 @@
-//! Tests the grammar of search across feature levels. Level 5 answers input that level 4 accepts as level 4
-//! does, and input that only level 3 accepts as level 3 does. Level 6 refuses the latter.
+//! Tests the grammar of search across the feature levels 3 (`GROUPS`), 4 (`METERING`), 5 (`CAPACITY`) and 6
+//! (`ATOMICITY`).
+//!
+//! Level 5 answers input that level 4 accepts as level 4 does (counted as `kept`), and input that only level
+//! 3 accepts as level 3 does (`repaired`). Level 6 refuses the latter, with an error that says how to rewrite
+//! it (a *cure*). Commands are generated from constants that list alternatives between semicolons.
 
 use super::{ask, run_all, store_at};
 use crate::commands::search::creating_commands;
@@ -11,7 +15,7 @@ use quorate_core::base::level::{ATOMICITY, CAPACITY, GROUPS, METERING};
 use quorate_core::base::{Prng, Stamp};
 use quorate_resp::coordination::search::OLDER_DEFINITION_CURE;
 
-/// Both levels index these documents alike.
+/// Two indexes and their documents, which all levels index alike.
 const DATA: &[&str] = &[
     "FT.CREATE h PREFIX 1 h NOOFFSETS NOFIELDS SCHEMA t TEXT u TEXT g TAG n NUMERIC v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2",
     r#"HSET h1 t "green leaves of spain" u dogs g a.b,red n 1 v a x 5"#,
@@ -207,7 +211,8 @@ fn the_limits_apply_to_the_syntax_of_level_3() {
 }
 
 /// Replicas keep their replies to other nodes in the replicated state, so the replies at one feature level
-/// must never change.
+/// must never change. The command is the internal form in which one partition is searched. Each row has the
+/// level, the filter, and the total in the reply.
 #[test]
 fn a_partition_counts_all_candidates_for_neighbours_at_level_4() {
     for (level, filter, total) in [(METERING, "*", 3), (METERING, "@n:[1 2]", 2), (CAPACITY, "*", 1)] {

@@ -1,4 +1,9 @@
-//! Tests the limits on the memory and the work of indexes.
+//! Tests the limits on the memory and the work of search indexes.
+//!
+//! From feature level 4 (`METERING`) on, an index is *charged*: its estimated size, kept in its *account*,
+//! counts against the store's memory limit. `CAPACITY` is level 5. `old_store_with` makes a store at level 3,
+//! and `reopened` restarts a store at another level. `prepare` does one bounded step of a batch's work before
+//! the batch runs.
 
 use super::levels::reopened;
 use super::{ask, keyspace, old_store_with, run_all, store_with};
@@ -132,6 +137,8 @@ fn old_indexes_that_dwarf_their_documents_are_built_only_when_they_are_read() {
     }
 }
 
+/// A named command is one inside `ONCE`. Every replica records its reply, so even one that owes no replies
+/// builds the index for it.
 #[test]
 fn a_named_command_is_prepared_on_every_replica() {
     let (mut store, mut body) = (store_with(&["HSET a t x", "FT.CREATE i SCHEMA t TEXT"]), Vec::new());
@@ -154,6 +161,8 @@ fn a_stored_definition_says_that_it_is_charged_and_which_rules_it_follows() {
     }
 }
 
+/// Each row has a store of an older level, the memory limit in MiB, and the bytes that its index counts after
+/// the upgrade.
 #[test]
 fn an_upgrade_to_level_5_leaves_no_store_over_its_limit() {
     let lines = ["FT.CREATE i SCHEMA t TEXT", &format!("HSET d t {}", text(600_000))];

@@ -1,4 +1,4 @@
-//! The tests of search, and the helpers that they share.
+//! The tests of the search commands (`FT.*`), and the helpers that they share.
 
 mod commands;
 mod costs;
@@ -21,11 +21,12 @@ use crate::Store;
 use crate::tests::support::{OPTIONS, ask, keyspace, store_at};
 use quorate_core::base::level;
 
+/// A store at the newest feature level that has run these commands.
 fn store_with(lines: &[&str]) -> Store {
     run_all(Store::new(OPTIONS), lines)
 }
 
-/// A store at the feature level before `level::METERING`.
+/// Like `store_with`, at feature level 3.
 fn old_store_with(lines: &[&str]) -> Store {
     run_all(store_at(level::GROUPS), lines)
 }

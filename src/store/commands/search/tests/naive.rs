@@ -14,6 +14,7 @@ struct Document {
     vector: [f32; 2],
 }
 
+/// The naive form of a query: whether a document matches.
 type Test = Box<dyn Fn(&Document) -> bool>;
 
 fn word(prng: &mut Prng) -> &'static str {
@@ -29,6 +30,7 @@ fn distance(a: [f32; 2], b: [f32; 2]) -> u64 {
     ((a[0] - b[0]).powi(2) + (a[1] - b[1]).powi(2)) as u64
 }
 
+/// A random query clause, as text and as a predicate. `probe` is the query vector.
 fn clause(prng: &mut Prng, depth: u32, probe: [f32; 2]) -> (String, Test) {
     let (a, b, first, second) = (prng.below(10), prng.below(10), word(prng), word(prng));
     match prng.below(if depth == 0 { 6 } else { 12 }) {

@@ -1,10 +1,14 @@
-//! Tests the options and rules for text that follow Redis in an index created from `level::METERING` on, and
-//! not in an older one.
+//! Tests the search options and rules for text that follow Redis in an index created at feature level 4
+//! (`METERING`) or later, and not in an older one.
+//!
+//! A pair of expected results is for the newest level and for level 3. Each lists the one-letter keys that
+//! are found.
 
 use super::{ask, keys, old_store_with, run_all, store_at, store_with};
 use crate::Store;
 use quorate_core::base::level;
 
+/// A store at the newest feature level and one at level 3, which have run these commands.
 fn both(lines: &[&str]) -> [Store; 2] {
     [store_with(lines), old_store_with(lines)]
 }
@@ -16,6 +20,7 @@ fn found(store: &mut Store, query: &str, options: &str) -> String {
     keys.concat()
 }
 
+/// Each row has a query, its dialect, and the pair of expected results.
 #[test]
 fn stop_words_short_patterns_control_characters_and_empty_values() {
     let mut stores = both(&[

@@ -1,4 +1,8 @@
-//! Compares the planner's results with those of testing every document, on generated data and queries.
+//! Compares the search planner's results with those of a scan that tests every document, on generated data
+//! and queries.
+//!
+//! `prepare` does one bounded step of a search before it runs. `is_compared` tells the store that replicas
+//! compare their replies, as in a Byzantine-tolerant group.
 
 use super::{ask, blob, keyspace, store_with};
 use crate::Store;
@@ -73,6 +77,8 @@ pub(crate) fn definitions(algorithm: &str) -> [String; 2] {
     ]
 }
 
+/// A random command that writes or deletes document number `key`: a hash if it is even, and JSON if it is
+/// odd.
 pub(crate) fn write(prng: &mut Prng, key: u64) -> String {
     let (is_json, [longitude, latitude], vector) = (key % 2 == 1, point(prng), vector(prng));
     if prng.chance(1, 12) {
@@ -165,6 +171,7 @@ pub(crate) fn search(prng: &mut Prng) -> String {
     )
 }
 
+/// The reply to a search with the planner turned off.
 pub(crate) fn scanned(store: &mut Store, line: &str) -> String {
     IS_DISABLED.set(true);
     let reply = ask(store, line);

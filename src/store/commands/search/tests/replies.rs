@@ -1,4 +1,5 @@
-//! Tests the search replies that follow Redis from `level::METERING` on, and must not change below it.
+//! Tests the search replies that follow Redis from feature level 4 (`METERING`) on, and that must not change
+//! at level 3 (`GROUPS`).
 
 use super::{ask, store_at, store_with};
 use crate::tests::support::call;
@@ -6,6 +7,8 @@ use crate::transcript::argv;
 use quorate_core::base::{Stamp, level};
 use quorate_resp::batch::FLAG_RESP3;
 
+/// In `replies.txt`, a command may be followed by its reply, marked `=`, and by a different reply at level 3,
+/// marked `3`.
 #[test]
 fn each_level_gives_its_recorded_replies() {
     let mut stores = [level::METERING, level::GROUPS].map(store_at);

@@ -11,11 +11,13 @@ use quorate_core::base::{Prng, Slot};
 /// Enough keys for a vector graph, although half of the vectors are duplicates.
 const KEYS: u64 = 5400;
 
-fn settle(store: &mut Store) -> usize {
+/// Builds the indexes and their graphs to the end, and returns the number of steps.
+fn finish_indexing(store: &mut Store) -> usize {
     std::iter::from_fn(|| (keyspace(store).index_step() || keyspace(store).graph_step()).then_some(()))
         .count()
 }
 
+/// Saves all indexes, and returns the contents of their files.
 fn files(store: &mut Store) -> Vec<Vec<u8>> {
     let ids = keyspace(store).index_ids();
     ids.iter().for_each(|id| keyspace(store).forget_saved_indexes(Some(*id)));
@@ -28,6 +30,7 @@ fn files(store: &mut Store) -> Vec<Vec<u8>> {
     images.map(written).collect()
 }
 
+/// A store that has started from the snapshot `state` and these index files.
 fn restarted(state: &[u8], files: &[Vec<u8>]) -> Store {
     let mut store = restore(state);
     keyspace(&mut store).hold_indexes(IndexHold::Replaying);
@@ -40,7 +43,7 @@ fn filled(prng: &mut Prng) -> Store {
     let [h, j] = definitions("HNSW");
     let mut store = store_with(&[&h, &j]);
     (0..KEYS).for_each(|key| _ = ask(&mut store, &write(prng, key)));
-    settle(&mut store);
+    finish_indexing(&mut store);
     assert!(
         keyspace(&mut store).state.local.search.indexes[&b"h"[..]].vectors(8).unwrap().has_useful_graph()
     );
@@ -76,7 +79,7 @@ fn an_index_that_is_older_or_newer_than_the_state_gives_the_replies_of_a_new_one
             pair.iter_mut().for_each(|store| change(store, &mut Prng::from_seed(seed), 5));
             pair.iter_mut().for_each(|store| _ = keyspace(store).index_step());
         }
-        let [loaded, built] = pair.each_mut().map(settle);
+        let [loaded, built] = pair.each_mut().map(finish_indexing);
         assert!(5 * loaded < built, "{loaded} steps against {built}");
         pair.iter_mut().for_each(|store| keyspace(store).state.local.search.is_compared = true);
         for line in (0..200).map(|_| search(prng)).chain(["FT.INFO h".into(), "FT.INFO j".into()]) {
@@ -120,7 +123,7 @@ fn after_an_erasure_no_file_has_a_deleted_word_key_or_vector() {
     let store = &mut filled(&mut Prng::from_seed(4));
     let vector = [0.31, 0.12, -0.23, 0.54, 0.25];
     ask(store, &format!("HSET h-secret t secrets g secret u secret v {}", blob(&vector)));
-    settle(store);
+    finish_indexing(store);
     let quantizer = keyspace(store).state.local.search.indexes[&b"h"[..]].vectors(8).unwrap().quantizer();
     let code = quantizer.encode(vector.map(f64::from).into());
     let has = |store: &mut Store| {
@@ -128,22 +131,23 @@ fn after_an_erasure_no_file_has_a_deleted_word_key_or_vector() {
     };
     assert_eq!(has(store), [true, true]);
     ask(store, "DEL h-secret");
-    settle(store);
+    finish_indexing(store);
     assert_eq!(has(store), [false, true]);
     keyspace(store).forget_saved_indexes(None);
     assert_eq!(files(store).len(), 1, "only the other index is clean");
-    settle(store);
+    finish_indexing(store);
     assert_eq!((has(store), files(store).len()), ([false, false], 2));
 }
 
-/// A change of these bytes needs a new magic.
+/// The saved bytes must match the fixture. A change of the format needs a new magic number in the file's
+/// header.
 #[test]
 fn the_format_stays() {
     let store = &mut store_with(&[
         "FT.CREATE i SCHEMA t TEXT g TAG n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 5 DISTANCE_METRIC COSINE",
         &format!(r#"HSET a t "The dogs" g x,Y n 1.5 v {}"#, blob(&[1.0, 2.0, 3.0, -4.0, 0.5])),
     ]);
-    settle(store);
+    finish_indexing(store);
     keyspace(store).state.local.search.indexes.values_mut().for_each(|index| index.unsaved_work = usize::MAX);
     assert_eq!(to_hex(&files(store)[0]), include_str!("saved.hex").trim());
 }

@@ -1,5 +1,7 @@
-//! Tests scores and the order of results. The numbers in the first two tests are those that the tests of
-//! RediSearch 8.2 assert.
+//! Tests search scores and the order of results. The numbers in the first two tests are those that the tests
+//! of RediSearch 8.2 assert.
+//!
+//! `store_with` makes a store at the newest feature level, and `old_store_with` one at level 3.
 
 use super::{ask, blob, keys, old_store_with, run_all, store_with};
 use crate::Store;
@@ -66,7 +68,8 @@ fn each_kind_of_clause_adds_its_terms() {
         "HSET b n 2",
         "DEL gone",
     ]);
-    // The lengths are 4, 3 and 2.
+    // `term` is the BM25 score of a term, given the number of documents that contain it, its frequency in the
+    // document, and the document's length. The lengths of `a`, `b` and `c` are 4, 3 and 2.
     let term = |containing: f64, count: f64, length: f64| {
         0.5 * (4.0 / (containing + 0.5)).ln() * count * 2.2 / (count + 0.3 + 0.3 * length)
     };
@@ -108,6 +111,7 @@ fn a_tag_filter_orders_by_score_from_level_4() {
     assert_scores(old, "ho*", &[("a", 0.88)], 1e-12);
 }
 
+/// Each row has the sort order, and the resulting order of the keys at the newest level and at level 3.
 #[test]
 fn json_without_sortable_is_sorted_by_what_is_returned() {
     let create = ["FT.CREATE i ON JSON SCHEMA $.n AS n NUMERIC $.n AS s NUMERIC SORTABLE $.t AS t TAG"];

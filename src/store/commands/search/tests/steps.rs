@@ -1,4 +1,8 @@
-//! Tests the searches, graph builds and deletions that run in steps.
+//! Tests the searches, HNSW graph builds and deletions that run in bounded steps.
+//!
+//! `prepare` does one step of a search before it runs. `index_step` and `graph_step` do one step of building
+//! the indexes and their graphs, and return false when nothing is left. A store that was just restored from a
+//! snapshot has no graph, so its searches are exact.
 
 use super::{ask, blob, keys, keyspace, store_with};
 use crate::Store;
@@ -162,10 +166,11 @@ fn equal_vectors_hide_neither_other_vectors_nor_each_other() {
     let create = "FT.CREATE i SCHEMA t TEXT n NUMERIC v VECTOR HNSW 6 TYPE FLOAT32 DIM 32 DISTANCE_METRIC L2";
     let (store, zeros) = (&mut store_with(&[create]), &blob(&[0.0; 32]));
     (0..COUNT).for_each(|key| _ = ask(store, &format!("HSET z{key} v {zeros}")));
-    let settle = |store: &mut Store| while keyspace(store).index_step() || keyspace(store).graph_step() {};
-    settle(store);
+    let finish_indexing =
+        |store: &mut Store| while keyspace(store).index_step() || keyspace(store).graph_step() {};
+    finish_indexing(store);
     points.iter().enumerate().for_each(|(key, point)| _ = ask(store, &format!("HSET k{key} v {point}")));
-    settle(store);
+    finish_indexing(store);
     let nearest = |store: &mut Store, k: usize, point: &str| {
         let search = format!(r#"FT.SEARCH i "*=>[KNN {k} @v $q]" NOCONTENT PARAMS 2 q {point}"#);
         let body = batch_of(&[&search]);
@@ -181,7 +186,7 @@ fn equal_vectors_hide_neither_other_vectors_nor_each_other() {
     {
         ask(store, &format!("DEL {deleted}"));
         assert_eq!(nearest(store, 2, zeros), expected);
-        settle(store);
+        finish_indexing(store);
         assert_eq!(nearest(store, 2, zeros), expected);
     }
 }

@@ -1,4 +1,8 @@
-//! Tests searches inside `ONCE`, transactions and staged (uploaded) commands.
+//! Tests searches inside wrappers: `ONCE`, transactions, a user's scope, and staged (uploaded) commands.
+//!
+//! `ONCE` gives a command a name, so that a retry does not run it again, and `wrap` builds such a *named*
+//! command. `prepare` does one bounded step of a search before it runs. `old_store_with` makes a store at
+//! feature level 3.
 
 use super::steps::filled;
 use super::{keyspace, old_store_with, store_with};

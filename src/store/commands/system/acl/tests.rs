@@ -1,4 +1,9 @@
-//! Tests the stored form of users, and that scopes act alike on replicas that reply and on those that do not.
+//! Tests the store's access control: the stored form of users, memory quotas, and the protection against
+//! locking out the last administrator.
+//!
+//! A *scope* precedes a command in a batch, and carries the ACL rules of its user. It must act alike on
+//! replicas that reply and on those that do not. `SETACL` and `USERS` are the internal commands that change
+//! and read the table of users. `GROUPS` is feature level 3, `METERING` is 4, and `CAPACITY` is 5.
 
 use crate::keyspace::Keyspace;
 use crate::tests::support::{OPTIONS, apply_batch, command, entry_after};
@@ -77,7 +82,7 @@ fn a_scope_covers_one_command_and_one_that_cannot_be_read_refuses_it() {
     assert_eq!(store.len(), 2);
 }
 
-/// `check` compares the sums with the records.
+/// `Store::check` compares the tracked memory of each key prefix with its records.
 #[test]
 fn replicas_agree_on_a_memory_quota_whether_they_reply_or_not() {
     const RULES: &str = "~a:* +@all memory=3000";
@@ -153,6 +158,7 @@ fn users(store: &mut Store) -> Table {
     Table::decode(reply.splitn(2, |byte| *byte == b'\n').nth(1).unwrap()).unwrap()
 }
 
+/// Whether the reply refuses a change because it would lock out all administrators.
 fn is_lockout(reply: &[u8]) -> bool {
     String::from_utf8_lossy(reply).contains("would leave nobody who can log in and change users")
 }
@@ -182,6 +188,8 @@ fn the_last_administrator_stays_one_from_level_4_on() {
     }
 }
 
+/// The byte after `logins` says how clients can log in to the node: 1 is a configured password, and 2 is
+/// certificates. Each row has that byte, the change to the user `default`, and whether it is refused.
 #[test]
 fn a_configured_password_and_certificates_count_where_the_node_has_them() {
     for (bits, rules, is_refused) in [
@@ -196,6 +204,8 @@ fn a_configured_password_and_certificates_count_where_the_node_has_them() {
     }
 }
 
+/// The byte after `logins` has bit 1 for a configured password, and bit 4 for a connection that cannot log in
+/// without a password.
 #[test]
 fn a_connection_that_needs_a_password_cannot_take_away_the_last_one() {
     let line = "SETACL logins \x05 user default nopass";

@@ -1,4 +1,6 @@
-//! Tests the audit trail's hash chain and size limit, and that clients can neither see nor delete it.
+//! Tests the audit trail's hash chain and size limit, and that clients can neither see nor delete it. The
+//! trail exists from feature level 3 (`level::GROUPS`) on. Its *register* is a versioned value that nodes
+//! change by compare-and-swap.
 
 use super::*;
 use crate::commands::execute;

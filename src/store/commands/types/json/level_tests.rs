@@ -1,5 +1,9 @@
-//! Tests that JSON commands agree across feature levels. Level 5 gives the result of level 4 for syntax that
-//! level 4 accepts, and the result of level 3 for the rest of level 3's syntax. Level 6 refuses that rest.
+//! Tests that JSON commands agree across the feature levels 3 (`GROUPS`), 4 (`METERING`), 5 (`CAPACITY`) and
+//! 6 (`ATOMICITY`).
+//!
+//! Level 5 gives the result of level 4 for syntax that level 4 accepts (counted as `kept`), and the result of
+//! level 3 for the rest of level 3's syntax (`repaired`). Level 6 refuses that rest. In the lists of
+//! commands, `P` stands for a path, and `d` is the document's key.
 
 use super::Path;
 use super::tests::{DOCUMENT, ask, damaged_path, random_path, store_at, text_of};

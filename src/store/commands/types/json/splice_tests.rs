@@ -1,4 +1,7 @@
-//! Checks that editing the stored JSON text gives the same result as editing the parsed document.
+//! Tests that editing the stored JSON text in place gives the same result as editing the parsed document.
+//!
+//! A large document is stored in chunks, and a *summary* is cached information about a chunk's JSON
+//! structure. `METERING` is feature level 4.
 
 use super::tests::{ask, store_at};
 use super::{Json, joined, stored};
@@ -49,6 +52,9 @@ fn text(store: &mut Store) -> Vec<u8> {
     stored(state, b"d").unwrap().map_or(b"[null]".into(), |text| joined(&state.table, text).into())
 }
 
+/// Three stores get the same random edits: `warm` keeps its summaries, `cold` loses them before each edit,
+/// and `parsing` never edits in place. Each row has the number of array elements and the longest string in
+/// bytes.
 #[test]
 fn an_edit_of_the_text_equals_that_of_the_parsed_document_with_or_without_summaries() {
     let mut summarized = 0;

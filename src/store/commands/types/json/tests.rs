@@ -1,5 +1,5 @@
-//! Tests JSON paths against a reference library and RedisJSON's rules, at feature levels 3 and 4, and the
-//! limits on documents and work.
+//! Tests JSON paths against a reference library and RedisJSON's rules, at the feature levels 3 (`GROUPS`) and
+//! 4 (`METERING`), and the limits on documents and work.
 
 use super::path::{PATH_BYTES_MAX, PATH_DEPTH_MAX};
 use super::value::DEPTH_MAX;
@@ -22,6 +22,7 @@ pub(super) fn ask(store: &mut Store, argv: &[&str]) -> String {
 
 const LEVELS: [u64; 2] = [level::GROUPS, level::METERING];
 
+/// A store at this feature level that holds `document` under the key `d`.
 pub(super) fn store_at(level: u64, document: &str) -> Store {
     let mut store = Store::new(OPTIONS).starting_at(level, NodeSet::default());
     assert_eq!(ask(&mut store, &["JSON.SET", "d", "$", document]), "+OK");
