@@ -587,7 +587,7 @@ impl Change {
             },
         };
         let Some((prefix, fence, scan)) = preparation else { return Ok(None) };
-        // // The class of a cancelled resize may be dropped. If it has lost a group, it cannot finish the
+        // The class of a cancelled resize may be dropped. If it has lost a group, it cannot finish the
         // cancellation, and dropping it is the only way out.
         if current.resizing() != class || current.resize().is_some_and(|it| it.phase != Phase::Cancelled) {
             current.check_beside_resize(prefix)?;

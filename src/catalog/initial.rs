@@ -39,7 +39,7 @@ impl InitialPolicies {
 
     /// The bytes of `cluster.policies`. `None` if the setting is not needed.
     pub fn encode(&self) -> Option<Vec<u8>> {
-        // // The key for admin tokens is a separate setting. That setting alone implies a policy without
+        // The key for admin tokens is a separate setting. That setting alone implies a policy without
         // users or rules, so such a policy is left out here.
         let blank_key = VerifyingKey::default();
         let mut sections = self.sections(Some(blank_key));

@@ -368,7 +368,7 @@ impl Catalog {
                 .filter(|old| is_same(old));
             same.is_some_and(|old| old.state as u8 <= class.state as u8)
         };
-        // // The default class is compared only by its protocol and partitions. Each node derives it from its
+        // The default class is compared only by its protocol and partitions. Each node derives it from its
         // own configuration, which may lack signing keys that were added to the other nodes' configurations.
         let (first, first_before) = (self.default_class(), earlier.default_class());
         // A class that is being created has no groups, and its version may have lost the compare-and-set. So

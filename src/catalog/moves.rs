@@ -271,14 +271,14 @@ impl Move {
             let after = self.place(class, &before, &next)?;
             check_regions(&next, class, &before, &after)?;
             if after != *before {
-                // // The node stays among the named nodes of a class that is spread over different nodes,
+                // The node stays among the named nodes of a class that is spread over different nodes,
                 // because it may get another of its partitions.
                 if let Some(node) = self.from.filter(|_| !catalog.is_spread(class)) {
                     next.unname_node(Some(&class.name), node.position());
                 }
                 if class.protocol.capabilities().changes_keys_by_era() {
                     eras::check_spread(&next.regions, class, &before, &after)?;
-                    // // If an earlier move is still running, no era begins. The target then differs from the
+                    // If an earlier move is still running, no era begins. The target then differs from the
                     // era's members, which makes this version invalid, so no node accepts it.
                     if before.target.is_none() {
                         next.replace_class(class.moved(&after));
@@ -399,7 +399,7 @@ impl Move {
                 }
             }
         }
-        // // The leaving node must be a member, unless this command is a repeat that finds the node already
+        // The leaving node must be a member, unless this command is a repeat that finds the node already
         // removed and its successor added.
         if let Some(node) = self.from.filter(|_| self.class.is_some() && replaced.is_none())
             && !(goal.retired.contains(node.position())

@@ -104,7 +104,7 @@ impl Placement {
     /// The hosts in the form that the replicas of an eventually consistent class need.
     pub fn merging_hosts(&self) -> Hosts {
         let (all, current, goal) = (self.positions(), self.current.members, self.goal().members);
-        // // This epoch must rise with every change. All targets of one move have the same epoch, but each
+        // This epoch must rise with every change. All targets of one move have the same epoch, but each
         // adds a host or makes one leave, so those hosts are counted too.
         let changes = all.without(current).len() + all.without(goal).len();
         let replicas =

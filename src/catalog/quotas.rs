@@ -47,7 +47,7 @@ impl Catalog {
         if sets.len() == 1 {
             return changed;
         }
-        // // The quota's version must rise whenever the quota changes. Each change of members raises an
+        // The quota's version must rise whenever the quota changes. Each change of members raises an
         // epoch, so the epochs are added to it. The initial quota has version 1, so a changed one has a
         // higher version.
         let (mut held, mut version) = ([0; 256], 1 + changed.map_or(0, |quota| quota.version));

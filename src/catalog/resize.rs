@@ -226,7 +226,7 @@ impl Catalog {
         next.next_group.0 += partitions;
         next.sections.resize =
             Some(Resize { phase: Phase::Copying, from: self.whole(old).ids(), to: new.ids(), restore });
-        // // The old class's named nodes may only be inferred from its low feature level. That inference
+        // The old class's named nodes may only be inferred from its low feature level. That inference
         // fails for the new class, so record them.
         if let Some(named) = self.named_nodes(old).filter(|_| quorate_core::base::level::ATOMICITY <= level) {
             next.name_nodes(&old.name, named);

@@ -63,7 +63,7 @@ impl Router {
     #[inline]
     pub fn class_of(&self, key: &[u8]) -> &Class {
         let class = |row: &Row| &self.classes[row.class];
-        // // Find the last row that sorts at or before the key. Every class prefix that matches the key is
+        // Find the last row that sorts at or before the key. Every class prefix that matches the key is
         // also a prefix of that row's, so the longest match is that row or one of its parents. Iterators are
         // compared because prefixes are too short to be worth a call of `memcmp`.
         let prefix = |row: &Row| class(row).prefix.as_bytes().iter();

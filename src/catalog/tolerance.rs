@@ -59,7 +59,7 @@ impl Catalog {
         if !class.protocol.capabilities().needs_regions() || self.regions.is_empty() {
             return voters.and(up).len().checked_sub(members.quorum(class));
         }
-        // // A region takes part while a majority of its members is up. Assume the worst case, in which the
+        // A region takes part while a majority of its members is up. Assume the worst case, in which the
         // regions that need the fewest failures to lose that majority fail first.
         let regions = self.regions.split(voters);
         let to_stop = |region: &NodeSet| region.and(up).len().saturating_sub(region.len() / 2);

@@ -127,7 +127,7 @@ fn full_tier_a_hierarchical_class_rotates_every_key_and_no_command_fails() {
     let keys: BTreeSet<String> = keys.iter().map(|(_, key)| format!("\"{key}\"")).collect();
     assert!(listed_keys(&cluster, 1).is_superset(&keys) && before.is_disjoint(&keys) && keys.len() == 8);
 
-    // // Nodes 7 and 8, the last region, are down during the next rotation and so miss an era. Then all nodes
+    // Nodes 7 and 8, the last region, are down during the next rotation and so miss an era. Then all nodes
     // restart.
     [7, 8].into_iter().for_each(|node| cluster.kill(node));
     under_load(&cluster, &["global:"], || drop(ctl_json(&cluster, "keys rotate --id 3 --wait 5m")));

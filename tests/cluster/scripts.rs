@@ -23,7 +23,7 @@ fn survive_the_leader(mut cluster: Cluster) {
     let leader = cluster.await_leader();
     let mut client = cluster.client(leader);
     let sha = client.served(["SCRIPT", "LOAD", TURN]).text();
-    // // The hash tags `{a}` and `{b}` are in different groups. The second chat turn is too large for one log
+    // The hash tags `{a}` and `{b}` are in different groups. The second chat turn is too large for one log
     // entry, and makes a document of many chunks.
     let turn = |client: &mut Client, number: i64, key: &str| {
         let (sequence, text) = (number.to_string(), "x".repeat(if number == 2 { 1_200_000 } else { 9 }));
@@ -48,7 +48,7 @@ fn survive_the_leader(mut cluster: Cluster) {
         "{across:?}"
     );
     assert!(client.served(["EVAL", "return redis.call('GET', '{a}x')", "1", "{b}n"]).is_error("CROSSSLOT"));
-    // // EVAL has loaded `RUNAWAY` into one group only, so SCRIPT EXISTS must not report it.
+    // EVAL has loaded `RUNAWAY` into one group only, so SCRIPT EXISTS must not report it.
     let only_in_one = client.served(["EVAL_RO", "return redis.sha1hex(ARGV[1])", "0", RUNAWAY]).text();
     let exists = client.served(["SCRIPT", "EXISTS", &sha, &only_in_one]);
     assert_eq!(exists, Reply::Array(vec![Reply::Integer(1), Reply::Integer(0)]));
@@ -83,10 +83,10 @@ fn a_restarted_replica_stops_a_script_where_those_that_have_run_it_do() {
     let mut is_stopped = |key: &str, turns: &u32| {
         client.served(["EVAL", script, "1", key, &turns.to_string()]).is_error("ERR the script exceeded")
     };
-    // // Each `redis.call` costs at least 100 of the 20,000,000 steps that a script may take.
+    // Each `redis.call` costs at least 100 of the 20,000,000 steps that a script may take.
     let most = Vec::from_iter(1..=200_000).partition_point(|turns| !is_stopped("a", turns)) as u32;
     for (key, turns) in [("b", most), ("c", most + 1)] {
-        // // After the compaction, the restarted node replays no run of the script, and so has no cached
+        // After the compaction, the restarted node replays no run of the script, and so has no cached
         // interpreter for it.
         cluster.ctl_ok("compact");
         cluster.kill(restarted);

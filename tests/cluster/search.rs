@@ -27,7 +27,7 @@ fn survive_the_leader(mut cluster: Cluster) {
     let leader = cluster.await_leader();
     let mut client = cluster.client(leader);
     write(&mut client, 1..11);
-    // // The hash tags `{a}` and `{b}` are in different groups. An index with a hash tag must have a prefix
+    // The hash tags `{a}` and `{b}` are in different groups. An index with a hash tag must have a prefix
     // in its own group.
     for definition in ["{a}idx PREFIX 1 {b}doc:", "{b}idx"] {
         assert!(client.served(format!("FT.CREATE {definition} {SCHEMA}")).is_error("CROSSSLOT"));

@@ -26,7 +26,7 @@ fn set(proxy: &Wan, links: &str, shape: &str) {
 fn late_stalled_cut_and_flipped_links() {
     let mut cluster = Cluster::init("proxy", 5);
     let proxy = cluster.proxy(&Shape::default());
-    // // Sets the timeouts that an operator would choose for such latency and jitter.
+    // Sets the timeouts that an operator would choose for such latency and jitter.
     for node in 1..=5 {
         for (key, value) in wan::settings(&Shape::parse(LATE).expect("a shape")) {
             cluster.set(node, "raft", key.strip_prefix("raft.").expect("a setting of Raft"), value);

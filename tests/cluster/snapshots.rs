@@ -54,7 +54,7 @@ fn start_node(cluster: &mut Cluster, node: usize, interval: &str) {
 /// Writes until every running node has taken another snapshot, and changes only one small key.
 pub fn take_snapshots(cluster: &Cluster) {
     let mut client = cluster.client(cluster.await_leader());
-    // // Asks for the leader's applied slot directly, because the metric for it is up to a second old.
+    // Asks for the leader's applied slot directly, because the metric for it is up to a second old.
     let applied = cluster.json(cluster.await_leader(), "/groups")["groups"][0]["applied"].as_f64();
     let (padding, applied) = ("p".repeat(4 << 10), applied.expect("the leader has a replica"));
     for node in cluster.running() {
@@ -261,7 +261,7 @@ fn a_replica_that_differs_stays_fenced_across_a_restart_and_two_alone_only_alert
         cluster.configured(2, "force-new-cluster").arg("--dir").arg(cluster.dir.join("new")).printed();
     assert!(said.contains("state of group 1 to be wrong"), "{said}");
 
-    // // Node 3 is down, so no new comparison can fence node 2. The fence must come from its own disk.
+    // Node 3 is down, so no new comparison can fence node 2. The fence must come from its own disk.
     cluster.start_node(2);
     for command in ["GET key:7", "GETSET key:7 other"] {
         let reply = cluster.ask_until(2, command, |reply| !reply.is_error("LOADING"));
@@ -304,7 +304,7 @@ fn a_pbft_replica_that_differs_is_repaired() {
     corrupt(&mut cluster, node);
     await_repair(&cluster, node);
     under_load(client, || {
-        // // The node's snapshot is still the altered one, so it needs another repair after a restart.
+        // The node's snapshot is still the altered one, so it needs another repair after a restart.
         cluster.restart(node);
         let reply = cluster.ask_until(node, "GET key:7", |reply| !reply.is_error("LOADING"));
         assert!(reply.is_error("TRYAGAIN") || reply == Reply::bulk(&value(7)), "{reply:?}");

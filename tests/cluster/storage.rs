@@ -129,7 +129,7 @@ fn a_replica_fetches_values_from_members_that_joined_while_it_was_down() {
     for _ in 0..100 {
         cluster.served(4, "INCR entries");
     }
-    // // Copies the `members` file, as the manual prescribes for a node whose peers have all been replaced.
+    // Copies the `members` file, as the manual prescribes for a node whose peers have all been replaced.
     std::fs::copy(cluster.data_dir(4).join("members"), cluster.data_dir(3).join("members"))
         .expect("it is ours");
     cluster.start_node(3);

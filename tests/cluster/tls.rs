@@ -138,7 +138,7 @@ fn every_client_and_tool_works_over_tls_and_none_without() {
 #[test]
 fn beyond_loopback_reads_need_a_token_also_without_tls() {
     let mut cluster = Cluster::init("plaintext-tokens", 2);
-    // // `127.1` is the loopback address, but the node does not recognise this spelling, and so treats it as
+    // `127.1` is the loopback address, but the node does not recognise this spelling, and so treats it as
     // a public address.
     cluster.set(2, "admin", "listen", cluster.admins[1].replace("127.0.0.1", "127.1"));
     (1..=2).for_each(|node| cluster.start_node(node));
@@ -204,7 +204,7 @@ fn a_client_certificate_logs_in_the_user_with_its_common_name() {
     for command in ["SET b:1 1", "DEL a:1"] {
         assert!(ask(&mut alice, command).unwrap().starts_with("-NOPERM"), "{command}");
     }
-    // // The user bob is disabled, and there is no user carol.
+    // The user bob is disabled, and there is no user carol.
     for stem in ["user-bob", "user-carol"] {
         let mut stream = connect(Some(stem));
         assert!(ask(&mut stream, "PING").unwrap().starts_with("-NOAUTH"), "{stem}");

@@ -155,7 +155,7 @@ fn rolls_from_the_last_release(name: &str, flags: &str, prefixes: &'static [&'st
     let flags = Vec::from_iter(flags.split(' '));
     let mut cluster =
         Cluster::init_by(&old, name, 4, &flags).with("raft", "snapshot_threshold", 300).serving();
-    // // A value this long is stored in a separate value file, whose format must survive the upgrade too.
+    // A value this long is stored in a separate value file, whose format must survive the upgrade too.
     let long = "v".repeat(1000);
     for prefix in prefixes {
         cluster.ask_until(1, format!("SET {prefix}long {long}"), Reply::is_ok);
@@ -169,7 +169,7 @@ fn rolls_from_the_last_release(name: &str, flags: &str, prefixes: &'static [&'st
         cluster.await_all();
         fault.recovered(ENOUGH);
     };
-    // // Before the level rises, a node may return to the old binary. `None` selects the new one.
+    // Before the level rises, a node may return to the old binary. `None` selects the new one.
     restart(&mut cluster, 1, None);
     restart(&mut cluster, 1, Some(&old));
     for node in 1..4 {

@@ -33,7 +33,7 @@ pub fn run(targets: &[Target], name: &str, rounds: u64) {
         check(target, &input)
     };
     let accepted = (0..rounds).filter(is_accepted).count() as u64;
-    // // A handshake authenticates its whole transcript, so it may refuse every mutation. Any other target
+    // A handshake authenticates its whole transcript, so it may refuse every mutation. Any other target
     // must accept some, or the mutations do not get past its first checks.
     let goes_deep = 0 < accepted || name == "handshake";
     assert!(goes_deep && accepted < rounds, "{accepted} of {rounds} inputs of {name} are accepted");

@@ -9,7 +9,7 @@ use serde_json::Value;
 /// faulty messages.
 #[test]
 fn a_bench_verifies_its_history_while_a_node_sends_bad_shards() {
-    // // The bench starts its own nodes. This unused cluster only keeps other cluster tests from running
+    // The bench starts its own nodes. This unused cluster only keeps other cluster tests from running
     // beside them.
     let _turn = Cluster::init("bench-bad-shards", 4);
     let mut command = quorate();

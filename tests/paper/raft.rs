@@ -146,7 +146,7 @@ expect 3 role candidate"
 
 #[test]
 fn section_3_8_no_vote_leaves_before_it_is_durable() {
-    // // "Each server also persists its current term and vote" before it requests or grants a vote.
+    // "Each server also persists its current term and vote" before it requests or grants a vote.
     let text = play(
         "nodes 3 pre_vote=0
 timeout 1

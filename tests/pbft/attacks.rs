@@ -139,14 +139,14 @@ fn byzantine_node_is_detected_and_nobody_else_is() {
 
 #[test]
 fn equivocating_primary_loses_its_view() {
-    // // Compares with runs in which node 1 behaves correctly: without faults, `PoisonedState` never gets a
+    // Compares with runs in which node 1 behaves correctly: without faults, `PoisonedState` never gets a
     // chance. Only the seeds in which it keeps its view there count.
     let honest = calm(12, 4, &[1], Attack::PoisonedState);
     let outcomes = calm(12, 4, &[1], Attack::Equivocating);
     let steady = honest.iter().zip(&outcomes).filter(|(honest, _)| honest.besieged.term == 0);
     let outcomes: Vec<AttackOutcome> = steady.map(|(_, outcome)| *outcome).collect();
     endure(&outcomes);
-    // // Runs without signed pre-prepares produce no proof. In every run with a proof, the view must have
+    // Runs without signed pre-prepares produce no proof. In every run with a proof, the view must have
     // changed.
     let known = outcomes.iter().filter(|outcome| outcome.besieged.proven_faulty == nodes_of(&[1]));
     let lost = known.clone().filter(|outcome| 0 < outcome.besieged.term).count();
@@ -164,7 +164,7 @@ fn primary_that_leaves_some_out_stops_nobody() {
 fn primary_that_omits_a_prepared_certificate_is_not_believed() {
     let faults = Faults::NONE.with(Fault::Split).with(Fault::Delay);
     let outcomes = among(16, 2, &[Attack::OmitsPrepared], faults, 6_000);
-    // // Omitting the certificate is node 2's only faulty action, and its signed new-view is the proof.
+    // Omitting the certificate is node 2's only faulty action, and its signed new-view is the proof.
     assert!(
         outcomes.iter().any(|outcome| outcome.healed.proven_faulty == nodes_of(&[2])),
         "no view came to it"

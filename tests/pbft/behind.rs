@@ -165,7 +165,7 @@ fn another_state_is_asked_for_when_nobody_has_the_one_that_was_coming() {
         behind.answers((source, Slot(96), round), b"");
     }
     assert_eq!(behind.asks().1, Slot(96));
-    // // If the snapshot manager finishes installing the older snapshot after all, the replica accepts it.
+    // If the snapshot manager finishes installing the older snapshot after all, the replica accepts it.
     let (slot, term, stamp, meta) = (Slot(64), Term(0), Stamp(1), SnapshotMeta::default());
     behind.replica.step(behind.now, Input::Installed { slot, term, stamp, bytes: 1, meta });
     assert_eq!(behind.replica.core.executed(), Slot(64));

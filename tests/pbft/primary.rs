@@ -145,7 +145,7 @@ fn a_primary_that_is_late_for_one_alone_while_others_ask_for_much() {
         let (outcome, complaints) = behind(seed, |_, _, _, _| MessageFate::Pass);
         let is_busy = 1_000 < outcome.acknowledged && (outcome.term, complaints) == (0, 0);
         assert!(is_busy, "seed {seed} is another world now, take one that is busy and calm: {outcome:?}");
-        // // The copies that backups relay are dropped instead of delayed. Links keep their order, so
+        // The copies that backups relay are dropped instead of delayed. Links keep their order, so
         // delaying them would make the primary late for those backups too.
         let (outcome, complaints) =
             behind(seed, |timeout, from, to, message| match from != VICTIM && is_victims(to, message) {

@@ -36,7 +36,7 @@ fn without_attacker(from: usize, to: usize) -> bool {
 fn kept_from(envelope: Envelope) -> Option<Envelope> {
     let tells = match &envelope.message {
         Message::Commit { .. } | Message::Decided { .. } => envelope.from != ATTACKER,
-        // // The two may still send each other status messages, which report their timeouts.
+        // The two may still send each other status messages, which report their timeouts.
         Message::Status(_) => envelope.from == NodeId(1),
         _ => false,
     };

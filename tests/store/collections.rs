@@ -29,7 +29,7 @@ pub fn compare(
                 break;
             }
             if command[0] == b"SPOP" && 1 < command.len() {
-                // // Redis and the store have popped different members, so the set is deleted in both.
+                // Redis and the store have popped different members, so the set is deleted in both.
                 let delete = [b"DEL".to_vec(), command[1].clone()];
                 assert_eq!(ours.call(&delete), redis.connection.call(&delete));
             }
@@ -149,7 +149,7 @@ fn generate(prng: &mut Prng, groups: &[&str], is_large: bool) -> Vec<Vec<u8>> {
     parts.retain(|part| !part.starts_with('?') || prng.chance(1, 2));
     let choices = parts.iter().flat_map(|part| part.trim_start_matches('?').split(','));
     let mut command: Vec<String> = choices.map(|choices| word(prng, choices, is_large)).collect();
-    // // Corrupts one command in ten. Scans are left intact, because a scan in several steps returns cursors
+    // Corrupts one command in ten. Scans are left intact, because a scan in several steps returns cursors
     // that differ from Redis's.
     if prng.chance(1, 10) && !command[0].ends_with("SCAN") && !template.starts_with("ZADD x") {
         let (at, stray) = (2 + prng.below(command.len() as u64) as usize, pick(prng, STRAY).to_string());
@@ -166,7 +166,7 @@ fn generate(prng: &mut Prng, groups: &[&str], is_large: bool) -> Vec<Vec<u8>> {
 fn normalize(command: &[Vec<u8>], reply: String) -> String {
     let reply = reply.replace("\"-0\"", "\"0\"").replace(",-0]", ",0]");
     let reply = if reply == ",-0" { ",0".into() } else { reply };
-    // // No element contains a quotation mark, so splitting at them alternates between structure and strings.
+    // No element contains a quotation mark, so splitting at them alternates between structure and strings.
     // Below, `skipped` is the number of leading strings that keep their place, and `width` the number of
     // strings per sorted entry.
     let shape =
@@ -219,7 +219,7 @@ fn random_commands_on_expiring_fields_get_the_replies_of_redis() {
     if redis.connection.call(&argv("HGETEX h FIELDS 1 f PERSIST")).starts_with('-') {
         return crate::skip("QUORATE_REDIS_SERVER names no Redis 8 that takes options after FIELDS");
     }
-    // // The clocks of Redis and the store differ, so long TTLs are compared only by their number of digits.
+    // The clocks of Redis and the store differ, so long TTLs are compared only by their number of digits.
     let without_times = |command: &[Vec<u8>], reply: String| match &command[0][..] {
         b"HTTL" | b"HPTTL" if reply.starts_with('[') => {
             let numbers = reply.trim_matches(['[', ']']).split(' ');

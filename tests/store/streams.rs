@@ -69,7 +69,7 @@ fn generate(prng: &mut Prng) -> Vec<Vec<u8>> {
 /// Removes from a reply the times and the fields in `IGNORED`.
 fn normalize(command: &[Vec<u8>], reply: String) -> String {
     if reply.starts_with("-ERR Unbalanced") || reply.starts_with("-ERR unknown subcommand or") {
-        // // The rest of these error messages differs between versions of Redis.
+        // The rest of these error messages differs between versions of Redis.
         return reply[..15].into();
     }
     let spaced =

@@ -90,7 +90,7 @@ fn violations(files: &[File], package: &str) -> Vec<String> {
     }
     let mut wrong = Vec::new();
     for (module, used) in &imports {
-        // // A name that is not a module is defined in the crate's root, which is above all modules.
+        // A name that is not a module is defined in the crate's root, which is above all modules.
         let is_upward = |name: &&String| {
             !imports.contains_key(*name) || rows.get(module.as_str()) < rows.get(name.as_str())
         };

@@ -25,7 +25,7 @@ const HOSTS: &[&str] = &[
 const MAY_NAME: &[&str] = &[
     // Copies each protocol's own settings out of the configuration.
     "src/runtime/config/protocols.rs",
-    // // The small queue sizes that the simulator uses.
+    // The small queue sizes that the simulator uses.
     "src/replica/sizes.rs",
     // The attacks of `start --byzantine`.
     "src/replica/byzantine.rs",

@@ -139,7 +139,7 @@ fn apply_reaches_the_profile_and_revert_restores_the_first_values() {
     assert_eq!(host.ok("apply --profile latency")["changes"], serde_json::json!([]));
 
     host.put("proc/sys/vm/swappiness", "30");
-    // // The node gets three cores. That leaves more housekeeping CPUs near the network card than the card
+    // The node gets three cores. That leaves more housekeeping CPUs near the network card than the card
     // has queues, so receive packet steering (RPS) is turned on.
     host.put("sys/devices/system/cpu/isolated", "14-19");
     host.ok("apply --profile throughput");

@@ -245,7 +245,7 @@ impl Pbft {
         let timeout = self.changing.timeout.span();
         self.pace.evaluate(now, timeout, self.quorum.f());
         self.forget_unfairness(now);
-        // // If only one correct replica can report a decision, the others trust it only after a new view has
+        // If only one correct replica can report a decision, the others trust it only after a new view has
         // agreed on it again. That takes time, so a replica waits a full timeout in each view before it
         // complains. Otherwise every view would be left too early.
         let still = now.since(self.peers.executed_at.max(self.changing.entered));

@@ -270,7 +270,7 @@ impl Pbft {
             .map(|certificate| EpochCertificate::decode(certificate.bytes()))
             .collect();
         let certificates = certificates.ok_or(hole)?;
-        // // Take the highest epoch, not the last record. Compaction writes all certificates to the log
+        // Take the highest epoch, not the last record. Compaction writes all certificates to the log
         // again, ending with the current epoch's, and a crash may have interrupted that.
         let newest = certificates.iter().max_by_key(|certificate| certificate.membership.epoch);
         let of_log = newest.map(|certificate| (certificate.vote, certificate.membership.clone()));

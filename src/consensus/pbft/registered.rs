@@ -1,7 +1,7 @@
 //! PBFT's entry in the protocol registry, and its implementation of the traits through which the node queries
 //! and controls a core.
 
-// // In the trait impls below, `self.last()` within `fn last` calls `Pbft`'s inherent method of that name. If
+// In the trait impls below, `self.last()` within `fn last` calls `Pbft`'s inherent method of that name. If
 // that method were removed, the call would recurse.
 #![deny(unconditional_recursion)]
 
@@ -93,7 +93,7 @@ impl Registered for Pbft {
         out.push(u8::from(settings.client_macs));
         out.extend_from_slice(&(settings.pbft.collect_from as u64).to_le_bytes());
         out.push(u8::from(settings.pbft.fast_path));
-        // // A node that does not verify sends no reply digests, and the others wait for them. A node that
+        // A node that does not verify sends no reply digests, and the others wait for them. A node that
         // acknowledges a write with fewer than a quorum of replies makes fast reads stale (hazard B12).
         out.push(u8::from(settings.verify));
         out.push(u8::from(settings.fast_reads));

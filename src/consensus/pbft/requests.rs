@@ -340,7 +340,7 @@ impl Requests {
         if is_assigned(&queue.assigned, batch) {
             return Err(RefusalKind::Void);
         }
-        // // The batch is known to be a replay, which the store would also ignore (hazard B15).
+        // The batch is known to be a replay, which the store would also ignore (hazard B15).
         if queue.is_done(batch) {
             return Err(RefusalKind::Void);
         }
@@ -389,7 +389,7 @@ impl Requests {
         queue.assigned_bytes -= queue.assigned.remove(&key(entry)).unwrap_or(0);
         let newest = queue.executed.entry(lane).or_default();
         let last = if newest.0 == boot { newest.1 } else { 0 };
-        // // A batch after a gap has no effect, and its origin sends it again. So only a batch that certainly
+        // A batch after a gap has no effect, and its origin sends it again. So only a batch that certainly
         // took effect is marked as executed. An operator's batches are never marked, and the store decides
         // about them: of two reconfiguration requests for one epoch, the later may be the one that takes
         // effect.

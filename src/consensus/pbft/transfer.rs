@@ -1,6 +1,6 @@
-//! State transfer in PBFT. A replica that is too far behind for single values downloads a snapshot from any
-//! peer, and verifies it against a digest that `f + 1` replicas have signed. If the source sends wrong data,
-//! another is asked (TOCS 2002, 6.2).
+//! State transfer in PBFT. A replica that is too far behind to fetch the committed batches (*values*) one by
+//! one downloads a snapshot from any peer, and verifies it against a digest that `f + 1` replicas have
+//! signed. If the source sends wrong data, another is asked (TOCS 2002, 6.2).
 //!
 //! `bft::Download` runs the transfer. This module decides which snapshots are certified, and continues from
 //! the one that was installed.

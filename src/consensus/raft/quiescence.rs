@@ -146,7 +146,7 @@ impl Raft {
         match self.leader {
             // The leader's link is up, but it has stepped down or restarted.
             Some(leader) if leader == from && self.term < term => self.lose_leader(now, out),
-            // // By sending `LeaderAlive`, this replica undertakes to campaign when it loses the leader, so
+            // By sending `LeaderAlive`, this replica undertakes to campaign when it loses the leader, so
             // it must be able to.
             Some(leader)
                 if leader != from
@@ -378,12 +378,12 @@ impl Raft {
         if self.linked.is_none() {
             return false;
         }
-        // // The leader may believe that this replica is quiescent. A vote request would correct that, but
+        // The leader may believe that this replica is quiescent. A vote request would correct that, but
         // this replica may not campaign, so it sends `Wake`.
         if let Some(leader) = self.leader.filter(|leader| self.is_linked(*leader) && !self.may_campaign()) {
             self.signal(leader, Signal::Wake, out);
         }
-        // // Even a replica without a majority campaigns once. Members to which it has sent `LeaderAlive`
+        // Even a replica without a majority campaigns once. Members to which it has sent `LeaderAlive`
         // learn from the vote request that it has lost its leader.
         let has_campaigned = std::mem::replace(&mut self.quiescence.has_campaigned, true);
         let proxy = self.quiescence.proxy;

@@ -1,7 +1,7 @@
 //! Raft's entry in the protocol registry, and its implementation of the traits through which the node queries
 //! and controls a core.
 
-// // In the trait impls below, `self.last()` within `fn last` calls `Raft`'s inherent method of that name. If
+// In the trait impls below, `self.last()` within `fn last` calls `Raft`'s inherent method of that name. If
 // that method were removed, the call would recurse.
 #![deny(unconditional_recursion)]
 

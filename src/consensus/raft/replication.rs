@@ -24,7 +24,7 @@ impl Raft {
                 continue;
             }
             let p = &self.peers[peer];
-            // // A witness (a voter without data) gets markers, which are snapshots without content. The
+            // A witness (a voter without data) gets markers, which are snapshots without content. The
             // first marker makes a replica a witness for good, so it is not sent until the witness's
             // membership is committed.
             if p.is_witness

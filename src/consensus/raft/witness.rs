@@ -128,7 +128,7 @@ impl Raft {
     pub(super) fn mark_witness(&mut self, now: Instant, peer: usize, beat: bool, out: &mut Outbox) -> bool {
         let (p, compacted) = (&self.peers[peer], self.log.compacted());
         let (is_fed, committed) = (self.gets_entries(p), self.configurations.committed());
-        // // A witness that lacks committed entries can skip to the commit index: they were committed without
+        // A witness that lacks committed entries can skip to the commit index: they were committed without
         // it, so a quorum of the voters with data has them. During a joint configuration, a quorum of the new
         // voters may not.
         let is_joint = !self.configurations.latest().outgoing.is_empty();

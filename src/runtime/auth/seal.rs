@@ -333,7 +333,7 @@ impl Seal {
             return;
         };
         let more = if priority == Priority::Urgent { URGENT_BYTES_MORE } else { 0 };
-        // // A message that must not overtake entries, such as a heartbeat, joins the bulk queue if its own
+        // A message that must not overtake entries, such as a heartbeat, joins the bulk queue if its own
         // group has bulk data waiting there.
         let bulk_waits =
             share.map_or(0 < waiting || 0 < link.sealer.waiting(Priority::Bulk), |share| 0 < share);

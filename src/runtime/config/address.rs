@@ -74,7 +74,7 @@ pub fn hosts(flag: &str, values: &[String]) -> Result<Vec<Host>, String> {
     }
     let joined = values.join(" ");
     let list = joined.trim_end_matches(is_separator);
-    // // An empty entry usually comes from an unset shell variable. Skipping it would make a smaller cluster
+    // An empty entry usually comes from an unset shell variable. Skipping it would make a smaller cluster
     // than was meant.
     if list.split([',', ';']).chain(values.iter().map(String::as_str)).any(|entry| entry.trim().is_empty()) {
         return Err(format!("{flag} has an empty entry; name one host per node, like {flag} db1,db2,db3"));

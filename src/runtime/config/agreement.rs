@@ -24,7 +24,7 @@ impl Resolved {
         if let Some(operator) = self.cluster.operator.filter(|_| has_operator) {
             settings.extend_from_slice(&operator.0);
         }
-        // // The first feature level adds nothing, so that the data directories of clusters created at that
+        // The first feature level adds nothing, so that the data directories of clusters created at that
         // level still match.
         if self.cluster.initial_level != level::FIRST {
             settings.extend_from_slice(b"level");
@@ -69,7 +69,7 @@ impl Resolved {
     /// Appends the settings of Byzantine-tolerant classes if the default class has another protocol. Such
     /// classes may be created at any time.
     fn put_byzantine_settings(&self, out: &mut Vec<u8>) {
-        // // Clusters created below the level `GROUPS` add nothing, so that their fingerprint stays. The
+        // Clusters created below the level `GROUPS` add nothing, so that their fingerprint stays. The
         // exception is `verify` with a crash-tolerant default class, which none of them began with.
         let is_verify_new = self.group.verify && !self.group.protocol.capabilities().is_byzantine();
         if self.cluster.initial_level < level::GROUPS && !is_verify_new {

@@ -36,7 +36,7 @@ impl Genesis {
     /// A configuration with the same groups. Only a restore uses it.
     pub fn resolve(&self) -> Result<Resolved, ConfigError> {
         const ORIGIN: &str = "the backup";
-        // // A node that has rejoined shares its addresses with an initial member. Only `MEMBER_FILE` may say
+        // A node that has rejoined shares its addresses with an initial member. Only `MEMBER_FILE` may say
         // so, so the tables claim to come from there.
         let origin = || Origin::File { path: MEMBER_FILE.into(), line: 0 };
         let table = |texts: &BTreeMap<String, String>| {
@@ -48,7 +48,7 @@ impl Genesis {
         let [members, joined, clients, groups] =
             self.tables.each_ref().map(|all| all.iter().map(table).collect());
         let mut layers = Layers { members, joined, clients, groups, ..Layers::default() };
-        // // These placeholders only satisfy the validation, because no node runs with this configuration.
+        // These placeholders only satisfy the validation, because no node runs with this configuration.
         let unused = [("node.dir", "/nonexistent"), ("client.insecure", "true")];
         for (key, text) in self.settings.iter().map(|(key, text)| (&key[..], &text[..])).chain(unused) {
             layers.add_flag(ORIGIN, key, text)?;

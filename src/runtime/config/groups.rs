@@ -58,7 +58,7 @@ impl Layers {
         change::check_genesis(&config.default_class(), &config.cluster.groups).map_err(|(index, error)| {
             let text = error.to_string();
             let (cause, cure) = text.split_once("; ").unwrap_or((&text, "change it"));
-            // // These errors usually suggest dropping a class, which applies only to a running cluster.
+            // These errors usually suggest dropping a class, which applies only to a running cluster.
             let cure = match error {
                 ChangeError::NameTaken(_) => "choose another name",
                 ChangeError::PrefixTaken { .. } => "choose another prefix",

@@ -56,7 +56,7 @@ impl Resolved {
             unapplied_bytes_max: raft.tail_bytes.max(raft::Options::default().unapplied_bytes_max),
             trailing_entries: raft.snapshot_keep.max(1),
             chunk_bytes_max: raft.snapshot_piece_bytes,
-            // // If snapshot chunks had a smaller window than log entries, the log could outrun the snapshot,
+            // If snapshot chunks had a smaller window than log entries, the log could outrun the snapshot,
             // and a follower on a WAN would need one snapshot after another.
             chunk_window_bytes_max: chunk_window,
             in_flight_chunk_bytes_max: 2 * chunk_window,

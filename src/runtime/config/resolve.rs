@@ -508,7 +508,7 @@ impl Layers {
             bad_of(knobs::JOINED_KEY, "id", id, "ids are 1 to 4294967295", "set it to node.id")
         })?;
         let member = written.resolve_at(id.position())?;
-        // // A node that reuses an initial member's position, with a later generation, succeeds that member
+        // A node that reuses an initial member's position, with a later generation, succeeds that member
         // and may have its addresses. A node that has rejoined may have any member's.
         let has_rejoined = matches!(&written.keys["id"].origin, Origin::File { path, .. } if path.ends_with(super::MEMBER_FILE));
         let mut others =

@@ -136,7 +136,7 @@ extern "C" fn on_signal(_: i32, info: &libc::siginfo_t, context: &libc::ucontext
     // SAFETY: only local memory is touched. Assembly may use the frame pointer for anything, so the kernel reads the frames.
     unsafe {
         let (errno, process) = (*libc::__errno_location(), libc::getpid());
-        // // Symbols are looked up one byte before each address, as suits return addresses. Adding one makes
+        // Symbols are looked up one byte before each address, as suits return addresses. Adding one makes
         // that right for the interrupted instruction too.
         (words[0], words[1]) = (info.si_value().sival_ptr as usize, address.wrapping_add(1));
         while len < WORDS_MAX {

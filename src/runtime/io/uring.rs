@@ -538,7 +538,7 @@ impl Driver for Uring {
     fn park(&mut self, until: Option<Instant>) {
         let resume_at = (!self.paused.is_empty()).then_some(self.resume_at);
         let until = until.into_iter().chain(resume_at).min();
-        // // Rearm the receives that ran out of buffers. The socket that took the last buffer may have
+        // Rearm the receives that ran out of buffers. The socket that took the last buffer may have
         // nothing more to receive, and then no completion would wake this thread for the sockets that wait
         // behind it.
         let others_wait = self.feed();

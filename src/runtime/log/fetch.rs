@@ -141,7 +141,7 @@ impl Log {
         let largest = record::batch_bytes(self.options.body_max);
         let bytes = fetch.bytes.clamp(largest, READ_MAX.max(largest));
         let extents = group.into_iter().flat_map(|group| group.entries_from(fetch.from));
-        // // The index has no lengths for values. The wanted values end where the value after the last of
+        // The index has no lengths for values. The wanted values end where the value after the last of
         // them begins.
         let span = span(extents, fetch).or_else(|| {
             let behind = entry(Slot(fetch.from.0.saturating_add(fetch.count.max(1) as u64)))?;

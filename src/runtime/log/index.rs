@@ -363,7 +363,7 @@ impl Index {
     }
     /// Whether the oldest segment is needed for a vote, a compaction record, a tombstone or the catalog.
     pub(super) fn is_pinned(&self, oldest: u32, has_archive: bool) -> bool {
-        // // Without an archive, recovery reads the segments in order, and needs a catalog before any group's
+        // Without an archive, recovery reads the segments in order, and needs a catalog before any group's
         // records. So the oldest segment's catalog is needed unless the next segment begins with one.
         let leads = self.catalogs.contains_key(&oldest) && self.catalogs.get(&(oldest + 1)) != Some(&true);
         (leads && !has_archive)

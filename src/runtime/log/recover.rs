@@ -139,7 +139,7 @@ impl Log {
             }
             let is_begun = self.active().sequence != 0;
             if is_begun && !self.pending_preamble.is_empty() {
-                // // Write the preamble separately from the durability marker. It may be longer than a batch
+                // Write the preamble separately from the durability marker. It may be longer than a batch
                 // if it includes a PBFT new-view message.
                 self.append(driver, &mut || None);
             }

@@ -160,7 +160,7 @@ impl Log {
     /// `oldest_is_pinned` means that the oldest segment still has live records.
     pub(super) fn plan_rewrite(&mut self, oldest_is_pinned: bool) {
         let (must_compact, is_wiped) = self.erasure_needs();
-        // // Do not start while a live record's body is damaged. It cannot be copied, and will be restored at
+        // Do not start while a live record's body is damaged. It cannot be copied, and will be restored at
         // its current location.
         self.missing.retain(|_, header| self.index.is_live(header));
         if self.is_rewriting() || is_wiped || !self.missing.is_empty() {
@@ -185,7 +185,7 @@ impl Log {
     /// By how many bytes the segments exceed their budget.
     fn excess(&self) -> u64 {
         let (live, segment) = (self.index.usage().in_segments, u64::from(self.options.segment_bytes));
-        // // When disk space is low, the log cannot grow by `SLACK_SEGMENTS`, so a few live bytes are
+        // When disk space is low, the log cannot grow by `SLACK_SEGMENTS`, so a few live bytes are
         // rewritten early. Many are not rewritten at all, because the copy would take the space that
         // snapshots need.
         let budget = match self.space_max.get() {

@@ -91,7 +91,7 @@ impl Identity {
                 | (u64::from(shard) << CAPABILITY_SHARD_SHIFT)
                 | if self.secret.is_post_quantum() { CAPABILITY_POST_QUANTUM } else { 0 }
                 | if has_hardware_aes() { CAPABILITY_AES } else { 0 }
-                // // With envelopes, a body that goes to several peers is encrypted only once. Native clients
+                // With envelopes, a body that goes to several peers is encrypted only once. Native clients
                 // do not offer them, because a shared ciphertext would tell a client that another one got the
                 // same reply.
                 | if is_client(self.node) { 0 } else { CAPABILITY_ENVELOPE }
@@ -300,7 +300,7 @@ impl Handshake {
     ) -> Result<Option<Established>, HandshakeError> {
         while let Some((packet, length)) = Packet::decode(&self.inbox)? {
             let bytes: Vec<u8> = self.inbox.drain(..length).collect();
-            // // Between members, the hello's incarnation is not checked here, because it is not
+            // Between members, the hello's incarnation is not checked here, because it is not
             // authenticated. Instead, each member checks its own state against the peer's authenticated
             // greeting.
             if let Packet::Hello(hello) = &packet

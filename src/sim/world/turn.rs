@@ -1,4 +1,6 @@
-//! Ends a shard's turn: sorts its effects by group, checks them and carries them out.
+//! Ends a shard's turn: sorts its effects by group, checks them and carries them out. In one *turn*, a shard
+//! takes its pending inputs, and `settle` then produces their effects. A `Keep` is a request to the snapshot
+//! manager.
 
 use super::catalog::version_of;
 use super::group::{FIRST, Group, ReplicaIndex};

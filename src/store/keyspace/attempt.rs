@@ -43,6 +43,7 @@ impl Keyspace {
         replies: Option<&mut Replies>,
     ) -> Result<Admission, Unreadable> {
         let keyspace = applier.machine_mut().as_mut();
+        // The marker of `ctl compact` removes leftovers of deleted data, which can read stored values.
         let is_purge = Marker::of(entry.origin, entry.sequence) == Some(Marker::Purge);
         if is_foreseen && !is_purge && keyspace.purges_no_field(entry) {
             return Ok(applier.apply(entry, replies));
@@ -80,7 +81,7 @@ impl Keyspace {
     /// Like [`StateMachine::work_step`]. A step that fails is repeated by the next call.
     pub fn attempt_work_step<M: StateMachine + AsMut<Keyspace>>(machine: &mut M) -> Result<(), Unreadable> {
         let state = &mut machine.as_mut().state;
-        // The other kinds of work only delete, and so read no value.
+        // Only the work on a model reads values. The other kinds, such as an index's deletion, only delete.
         state.table.storage.may_unwind = !state.local.search.has_work() && model::has_work(state);
         let outcome = Unreadable::catch(|| machine.work_step());
         machine.as_mut().state.table.storage.may_unwind = false;

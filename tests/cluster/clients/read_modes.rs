@@ -45,7 +45,7 @@ fn the_minority_side_serves_stale_reads_within_their_bound_and_no_lease_read() {
     assert!(lease.call("GET k").is_error("CLUSTERDOWN"));
     assert_eq!(connect(&cluster, alone, "LOCAL").call("GET k"), old);
     assert_eq!(connect(&cluster, alone, "BOUNDED 3600000").call("GET k"), old);
-    // // The refused lease read has waited for more than 500 ms since the write, so this node's data exceeds
+    // The refused lease read has waited for more than 500 ms since the write, so this node's data exceeds
     // the bound.
     let mut tight = connect(&cluster, alone, "BOUNDED 500");
     assert!(tight.call("GET k").is_error("STALE"));
@@ -109,7 +109,7 @@ fn the_last_node_serves_stale_reads_of_every_group_that_it_is_a_member_of() {
     await_reply(&mut local, "EXISTS k1", &Reply::Integer(1));
     local.ask_until("TTL k1", |reply| matches!(reply, Reply::Integer(3000..=3600)));
 
-    // // The commit index is not stored, so the restarted replica has an empty store. It must answer
+    // The commit index is not stored, so the restarted replica has an empty store. It must answer
     // `LOADING` rather than read from that store.
     cluster.restart(1);
     let mut local = connect(&cluster, 1, "LOCAL");

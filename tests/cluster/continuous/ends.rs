@@ -10,7 +10,7 @@ use quorate_runtime::io::scratch::Scratch;
 fn a_stop_of_the_backup_or_of_all_nodes_ships_the_last_writes_of_every_class() {
     let scratch = Scratch::new("continuous-ends");
     let classes = ["--group", "c:raft:c:", "--group", "seen:eventual:seen:"];
-    // // With such frequent snapshots, the log soon drops entries that the backup has only buffered in
+    // With such frequent snapshots, the log soon drops entries that the backup has only buffered in
     // memory.
     let cluster = Cluster::init_flags("continuous-ends", 3, &classes).with("raft", "snapshot_threshold", 5);
     let (here, mut cluster) = (scratch.path(), cluster.with("raft", "snapshot_keep", 0).serving());
@@ -56,7 +56,7 @@ fn a_restore_has_the_transactions_that_ran_before_a_switch_to_pbft() {
     cluster.ctl_ok("groups resize --name c --partitions 2");
     cluster.ctl_ok(format!("backup start --to {}", here.join("b").display()));
     await_shipped(&cluster);
-    // // The hash tags `{a}` and `{b}` belong to different partitions.
+    // The hash tags `{a}` and `{b}` belong to different partitions.
     assert_eq!(cluster.served(1, "MSETNX c:{a} 1 c:{b} 1"), Reply::Integer(1));
     cluster.ctl_ok("groups set-protocol --name c --to pbft");
     await_shipped(&cluster);

@@ -126,7 +126,7 @@ fn a_restore_to_just_before_flushall_has_every_earlier_write_despite_a_failover_
     });
     assert_eq!(await_shipped(&cluster)["gaps"], serde_json::json!([]));
     let flags = cluster.retire(&here.join("old"));
-    // // Checks that no plaintext reached the backup. The nodes are stopped first, because they would rename
+    // Checks that no plaintext reached the backup. The nodes are stopped first, because they would rename
     // files during the search.
     assert_eq!(Command::new("grep").args(["-r", "secret-value"]).arg(here.join("b")).run().0, Some(1));
     let inspected = json(here, "inspect backup b --identity backup.key --find flushall");

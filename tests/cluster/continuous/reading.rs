@@ -48,7 +48,7 @@ fn missing_damaged_and_unreachable_objects_are_told_apart_and_no_part_passes_for
         std::fs::remove_dir_all(here.join("new")).unwrap();
         (report["keys"].as_u64().unwrap() as usize - PROBE, report["warnings"].to_string())
     };
-    // // Makes a fresh copy of the backup. Returns the log file with the second write, and the file that
+    // Makes a fresh copy of the backup. Returns the log file with the second write, and the file that
     // completes the last checkpoint. The loop below has, per row: how that log file is broken, the state that
     // `inspect` reports, and the cause that `restore` names.
     let reset = || {
@@ -124,7 +124,7 @@ fn a_command_is_found_in_every_form_in_which_it_runs() {
         let reply = client.served(line.replace("LARGE", &large));
         assert!(!reply.is_error(""), "{line}: {reply:?}");
     };
-    // // The hash tags `{a}` and `{b}` belong to different partitions.
+    // The hash tags `{a}` and `{b}` belong to different partitions.
     let lines = format!(
         "DEL plain; DEL {{a}}across {{b}}across; MULTI; DEL exec; EXEC; MULTI; DEL {{a}}both; DEL {{b}}both; EXEC; ONCE {id} 1 DEL once; \
          MULTI; SET {{a}}large LARGE; DEL {{a}}staged; EXEC; MULTI; SET {{a}}large LARGE; DEL {{b}}chunked; EXEC; \

@@ -106,7 +106,7 @@ fn a_bucket_gets_every_write_despite_errors_timeouts_and_a_replaced_node_and_is_
         let (code, _, said) = cluster.ctl(&start);
         assert!(code == Some(4) && said.contains("SignatureDoesNotMatch"), "{said}");
         std::fs::write(&keys, credentials("right")).unwrap();
-        // // A page of an S3 listing has 1000 names. These unrelated objects sort first, and push the
+        // A page of an S3 listing has 1000 names. These unrelated objects sort first, and push the
         // backup's objects to the second page.
         (0..1050).for_each(|number| assert!(put(&filer, &format!("backups/prod/log/0-foreign-{number}"))));
         pipeline(

@@ -102,7 +102,7 @@ fn a_member_that_lost_its_data_stops_instead_of_voting() {
     block_on(engines[follower].start_node(&ids[follower], &ids)).unwrap();
     eventually(&engines[follower], |follower| follower.get_metrics().failure.is_some());
     fails(block_on(engines[follower].read("x")), "call remove_node");
-    // // The remedy that the error suggests works: remove the node and add it again.
+    // The remedy that the error suggests works: remove the node and add it again.
     assert_eq!(block_on(leader.remove_node(&ids[follower])), Ok(true));
     block_on(engines[follower].start_node(&ids[follower], &ids)).unwrap();
     assert_eq!(block_on(leader.add_node(&ids[follower])), Ok(true));

@@ -39,7 +39,7 @@ fn a_node_that_was_removed_while_it_was_down_stops() {
             let data_dir = Some(scratch.path().join(id));
             started(ConsensusEngine::new(ConsensusConfig { data_dir, ..config.clone() }), id, &ids)
         };
-        // // Under Raft the removed node is the first one, which opens no connections itself. Under PBFT the
+        // Under Raft the removed node is the first one, which opens no connections itself. Under PBFT the
         // first node is the primary, so the second is removed.
         let mut others = ids.clone();
         let gone = others.remove(usize::from(config.byzantine_tolerance));
@@ -66,7 +66,7 @@ fn a_change_that_cannot_work_is_refused_with_the_numbers() {
     let at = leader(&engines);
     let (leader, down, up) = (&engines[at], (at + 1) % 3, (at + 2) % 3);
     block_on(engines[down].stop()).unwrap();
-    // // This call also lasts long enough for the leader to notice that the stopped node is down.
+    // This call also lasts long enough for the leader to notice that the stopped node is down.
     fails(block_on(leader.add_node(&ids[3])), "start it first");
     assert!(matches!(fails(block_on(leader.remove_node(&ids[up])), "1 of 2 voters"), Error::Membership(_)));
     assert_eq!(block_on(leader.remove_node(&ids[down])), Ok(true));
@@ -113,7 +113,7 @@ fn threshold_keys_are_dealt_for_the_initial_members_and_for_an_added_node() {
     let engines = cluster(&config, &ids[..4]);
     block_on(engines[1].propose(set("k", 1), "c")).unwrap();
 
-    // // The new node lists only two peers. No threshold keys were generated for that set of members.
+    // The new node lists only two peers. No threshold keys were generated for that set of members.
     let added = started(ConsensusEngine::new(config), &ids[4], &ids[..2]);
     eventually(&engines[1], |engine| engine.get_metrics().connected_peers.len() == 3);
     assert_eq!(block_on(engines[1].add_node(&ids[4])), Ok(true));

@@ -83,7 +83,7 @@ fn names_take_their_addresses_from_a_map_and_replicas_stay_equal() {
     let engines = cluster(&config, &names);
     let first = &engines[leader(&engines)];
     let large = |key| set(key, "x".repeat(3 << 20));
-    // // The proposer applies the last two commands one by one, because it needs their replies. The other
+    // The proposer applies the last two commands one by one, because it needs their replies. The other
     // replica applies them together.
     let proposals =
         [large("a"), large("b"), set("a", 1), set("b", 2)].map(|command| first.propose(command, ""));

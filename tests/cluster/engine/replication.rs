@@ -50,7 +50,7 @@ fn a_follower_forwards_if_asked_and_a_minority_commits_nothing() {
     assert!(matches!(block_on(read), Err(Error::Unavailable(_))));
     assert_eq!(block_on(engines[new].read_local("k")).unwrap(), "2");
     assert_eq!(engines[new].commit_index(), second.index);
-    // // Stopping a node fails its pending proposals.
+    // Stopping a node fails its pending proposals.
     let pending = engines[new].propose("x", "c");
     block_on(engines[new].stop()).unwrap();
     assert!(block_on(pending).is_err());
@@ -68,7 +68,7 @@ fn the_threshold_compacts_the_log_and_a_lagging_follower_gets_the_snapshot() {
     let at = leader(&engines);
     let (leader, lagging) = (&engines[at], (at + 1) % 3);
     block_on(engines[lagging].stop()).unwrap();
-    // // Makes the state large enough for a snapshot of several chunks.
+    // Makes the state large enough for a snapshot of several chunks.
     (0..30).for_each(|n| drop(block_on(leader.propose(vec![n; 10_000], "c")).unwrap()));
     let batched: Vec<_> = (0..20).map(|_| leader.propose("x", "c")).collect();
     let last = batched.into_iter().next_back().map(|one| block_on(one).unwrap()).unwrap();

@@ -7,7 +7,7 @@ use std::time::Duration;
 #[test]
 fn a_node_says_when_it_is_leaving_and_finds_out_that_it_was_removed() {
     let mut cluster = Cluster::start("lifecycle", 3);
-    // // The id 67 has position 4, since positions wrap around after 63.
+    // The id 67 has position 4, since positions wrap around after 63.
     let file = cluster.start_new(67);
     cluster.ctl_ok(["members", "add", "--role", "learner", "--member", &file]);
     assert_eq!(cluster.served(67, ["SET", "k", "v"]), Reply::ok());
@@ -15,7 +15,7 @@ fn a_node_says_when_it_is_leaving_and_finds_out_that_it_was_removed() {
     cluster.operator(67, Duration::from_secs(20)).post("/members/leave?id=67").expect("it is a learner");
     cluster.await_status(67, "/readyz", 503);
 
-    // // Node 1 opens no connections itself, so it cannot learn of its removal from a refused handshake.
+    // Node 1 opens no connections itself, so it cannot learn of its removal from a refused handshake.
     cluster.kill(1);
     assert_eq!(cluster.served(2, ["GET", "k"]), Reply::bulk("v"));
     cluster.ctl_ok("members remove --id 1");

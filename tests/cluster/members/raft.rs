@@ -73,7 +73,7 @@ fn full_tier_all_five_nodes_are_replaced_one_after_another_under_load() {
     for new in 6..=10 {
         let leader = cluster.await_leader();
         let oldest = cluster.running()[0];
-        // // The first node to be replaced is the leader, and the second has lost its disk.
+        // The first node to be replaced is the leader, and the second has lost its disk.
         let old = if new == 6 { leader } else { oldest };
         if new == 7 {
             cluster.kill(old);
@@ -129,7 +129,7 @@ fn two_data_nodes_and_a_witness_lose_no_acknowledged_write() {
         let key = format!("without-{first}");
         assert_eq!(cluster.served(second, ["SET", &key, "v"]), Reply::ok());
         load.await_more(ENOUGH);
-        // // After these kills, the witness is the only running node with the latest writes, and it must read
+        // After these kills, the witness is the only running node with the latest writes, and it must read
         // them from its disk.
         [second, 3].iter().for_each(|node| cluster.kill(*node));
         [3, first].iter().for_each(|node| cluster.start_node(*node));
@@ -154,7 +154,7 @@ fn a_node_that_missed_the_changes_catches_up_and_unsafe_changes_are_refused() {
     refused(&cluster, "members remove --id 2 --force", "leave out --force");
     refused(&cluster, "members promote --id 9", "node 9 is not a member");
 
-    // // Node 4 is added before it runs, so it begins as a learner. The leader promotes it once it has caught
+    // Node 4 is added before it runs, so it begins as a learner. The leader promotes it once it has caught
     // up.
     cluster.join(4);
     assert_eq!(done(&cluster, "members add --member @4")["learners"], json!([4]));
@@ -166,7 +166,7 @@ fn a_node_that_missed_the_changes_catches_up_and_unsafe_changes_are_refused() {
     await_roles(&cluster, "1 voter, 2 voter, 3 voter, 4 voter, 5 learner");
     assert_eq!(done(&cluster, "members promote --id 5")["learners"], json!([]));
 
-    // // Makes node 5 the leader. Node 3 has been down since before node 5 joined, and so does not know it.
+    // Makes node 5 the leader. Node 3 has been down since before node 5 joined, and so does not know it.
     let leads = || run(&cluster, "leader transfer --to 5").2.contains("409: node 5 leads already");
     await_true(leads, || "node 5 leads".into());
     cluster.start_node(3);

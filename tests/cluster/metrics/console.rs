@@ -164,7 +164,7 @@ fn the_data_route_keeps_to_the_access_rules_with_tls_and_a_node_down() {
     assert!(["chat:2:large", "words", "may not run SLOWLOG"].iter().all(|it| seen.contains(it)), "{seen}");
     assert!(!seen.contains("hidden:") && !seen.contains("ch*t"), "{seen}");
 
-    // // `127.1` is the loopback address, but the node does not recognise this spelling, and so treats it as
+    // `127.1` is the loopback address, but the node does not recognise this spelling, and so treats it as
     // a public address.
     let open = Cluster::init("console-open", 1);
     let listen = open.admins[0].replace("127.0.0.1", "127.1");

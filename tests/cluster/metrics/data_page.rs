@@ -102,7 +102,7 @@ fn many_keys_come_in_pages_and_an_incomplete_scan_says_so_and_hides_no_key_from_
     browser.open(&cluster, 1, "/ui/data#user%3A109999");
     browser.await_text("#exact", &["user:109999|string|", r#"|none|"109999"|"#]);
     submit(&browser, ["", "", "user:*"]);
-    // // The page scans about 100,000 keys at a time. Waiting for each 10,000 separately keeps a slow machine
+    // The page scans about 100,000 keys at a time. Waiting for each 10,000 separately keeps a slow machine
     // within the timeout.
     for part in 1..=10 {
         let found = "Number(document.getElementById('range').textContent.match(/of ([\\d,]+)/)?.[1].replace(',', ''))";

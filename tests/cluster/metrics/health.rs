@@ -56,7 +56,7 @@ fn a_class_that_refuses_writes_for_its_quota_is_named_with_the_cure() {
         [("big", 1 << 20, "is full, and"), ("cache", 20_000, "that its policy may evict")]
     {
         let value = "v".repeat(bytes);
-        // // Writes at node 2 until one is refused, and then stops. The console of node 1 must still show the
+        // Writes at node 2 until one is refused, and then stops. The console of node 1 must still show the
         // failure.
         assert!((0..100).any(|n| cluster.ask(2, format!("SET {class}:{n} {value}")).is_error("OOM")));
         let cure = format!("set-quota --name {class}");
@@ -73,7 +73,7 @@ fn a_class_that_refuses_writes_for_its_quota_is_named_with_the_cure() {
 fn the_refusals_of_a_native_client_are_in_the_verdict() {
     let cluster = Cluster::init_pbft("health-native", 4, 1).serving();
     let (native, value) = (cluster.start_client(64), "v".repeat(600_000));
-    // // A Raft leader refuses the write before appending it to its log, and PBFT's replicas refuse it when
+    // A Raft leader refuses the write before appending it to its log, and PBFT's replicas refuse it when
     // they apply it.
     for protocol in ["raft", "pbft"] {
         let name = format!("--name {protocol}");

@@ -17,7 +17,7 @@ fn no_protocol_violates_a_check_through_crashes_and_elections() {
         comparing_often(Cluster::init_flags("safety-sound", 4, &flags)).with_long_timeouts().serving();
     let load = Load::with_prefixes(&cluster, &["", "b:", "m:", "p:", "h:"]);
     load.await_each(2);
-    // // Nodes 2 and 3 are the preferred leaders of groups 2 and 3, so killing them causes elections.
+    // Nodes 2 and 3 are the preferred leaders of groups 2 and 3, so killing them causes elections.
     for node in [2, 3] {
         cluster.kill(node);
         load.await_each(2);

@@ -103,7 +103,7 @@ fn a_resized_class_gets_back_its_keys_indexes_and_models_while_a_node_is_down() 
     assert_eq!(client.served("FT.SEARCH docs @user:{u1} LIMIT 0 0"), Reply::Array(vec![Reply::Integer(2)]));
     assert_eq!(client.served("XACK jobs workers 1-1"), Reply::Integer(1));
     assert_eq!(client.served("MODEL.AGGREGATE net 0"), model);
-    // // Retries both `ONCE` commands. `early` is in the backup, and so returns its recorded reply. The
+    // Retries both `ONCE` commands. `early` is in the backup, and so returns its recorded reply. The
     // restore has undone `late`, which therefore runs again.
     assert_eq!([early, late].map(|retry| client.served(retry)), [1, 2].map(Reply::Integer));
     assert_eq!(client.served("GET count"), Reply::bulk("2"));
@@ -195,7 +195,7 @@ fn a_continuous_backup_has_the_moments_before_and_after_a_switch() {
     back_up(&cluster);
     cluster.ctl_ok(format!("backup start --to {}", cluster.dir.join("continuous").display()));
     let status = || cluster.ctl("backup status").1;
-    // // Waits for the backup's first checkpoints, before which it can restore nothing.
+    // Waits for the backup's first checkpoints, before which it can restore nothing.
     await_true(|| status()["restorable_ms"].is_u64(), || status().to_string());
     run(&cluster, &["SET k second", "SET e:k second"]);
     let moment = || {

@@ -40,7 +40,7 @@ pub fn frames() -> Vec<Vec<u8>> {
     };
     sealer.push(Priority::Bulk, GROUP_ONE, &forward::Message::Replied(reply).into()).unwrap();
     let first = sealer.seal(Priority::Bulk).parts.concat();
-    // // Builds a frame with one message of this kind, whose `length` bytes all equal `fill`. The pairs are
+    // Builds a frame with one message of this kind, whose `length` bytes all equal `fill`. The pairs are
     // (offset, value) of the frame's length, its message count and the length of its headers, and then of the
     // message's length, group and kind. For each kind, the first valid candidate becomes a seed.
     let filled = |kind: u8, length: usize, fill: u8| {
@@ -98,7 +98,7 @@ pub fn snapshots() -> Vec<Vec<u8>> {
         include_str!("../../../src/store/tests/scripts.hex"),
         include_str!("../../../src/store/tests/versions.hex"),
     ];
-    // // In the fixtures above, each snapshot is one line that begins with `QUOSNAP` in hex. Each of the two
+    // In the fixtures above, each snapshot is one line that begins with `QUOSNAP` in hex. Each of the two
     // below is one snapshot over several lines.
     let lines = fixtures.into_iter().flat_map(str::lines).filter(|line| line.starts_with("51554f534e4150"));
     let wrapped = [

@@ -71,7 +71,7 @@ pub fn query(replicas: &mut Replicas, input: &[u8]) -> bool {
 /// must find it.
 pub fn text(replicas: &mut Replicas, input: &[u8]) -> bool {
     let (language, text) = split(input, b' ');
-    // // Feature level 3 must keep the stems of the old Greek stemmer, and so also its panics, which is why
+    // Feature level 3 must keep the stems of the old Greek stemmer, and so also its panics, which is why
     // Greek runs at the newest level. The tests of search show that those panics are contained.
     if language.eq_ignore_ascii_case(b"greek") {
         replicas.upgrade();
@@ -88,7 +88,7 @@ pub fn text(replicas: &mut Replicas, input: &[u8]) -> bool {
     };
     assert!(finds(b"*"), "the document is not indexed");
     finds(&text[..text.len().min(48)]);
-    // // A backslash escapes a separator and so joins words. Only the text before the first one is used.
+    // A backslash escapes a separator and so joins words. Only the text before the first one is used.
     let plain = split(text, b'\\').0.split_inclusive(|byte| *byte == b' ');
     let mut all = plain.filter_map(|word| std::str::from_utf8(word).ok()?.strip_suffix(' '));
     if let Some(word) =

@@ -113,7 +113,7 @@ impl<C: Core> Cluster<C> {
                 }
                 Kind::Accept { entries } => entries[0].slot.0 <= self.0.slots,
                 Kind::Accepted { .. } => true,
-                // // These arrive only with `all_messages`. All other kinds are dropped, because the ids of
+                // These arrive only with `all_messages`. All other kinds are dropped, because the ids of
                 // fetches would make the state space infinite.
                 Kind::Chosen { .. } | Kind::Commit | Kind::Reject { .. } => self.0.all_messages,
                 _ => false,

@@ -150,7 +150,7 @@ impl<C: Core> Node<C> {
         let (durable, writes, held) = (Ticket::ZERO, Vec::new(), Vec::new());
         let mut node =
             Node { id, alpha, core, now: Instant::ZERO, out, disk, durable, writes, held, state_hash: 0 };
-        // // The status messages that a starting node sends are dropped.
+        // The status messages that a starting node sends are dropped.
         node.step(Input::Links { linked: members });
         node
     }
@@ -228,7 +228,7 @@ impl<C: Core> Node<C> {
             }
             let mail = Mail::new(id, to, message);
             match send.after {
-                // // Holds each message only once. A repeated request would otherwise add answers without
+                // Holds each message only once. A repeated request would otherwise add answers without
                 // end.
                 Some(_) if self.held.iter().any(|(_, held)| held.key == mail.key) => (),
                 Some(ticket) if self.durable < ticket => self.held.push((ticket, mail)),

@@ -141,7 +141,7 @@ impl State {
         let was_idle = self.nodes[at].writes() == 0;
         let effects = act(Arc::make_mut(&mut self.nodes[at]));
         self.settle(at, link, effects);
-        // // A log is written in order, so all writes wait behind a slow one.
+        // A log is written in order, so all writes wait behind a slow one.
         while was_idle && !is_slow && 0 < self.nodes[at].writes() {
             let effects = Arc::make_mut(&mut self.nodes[at]).finish_writes();
             self.settle(at, link, effects);

@@ -82,7 +82,7 @@ impl Strategy for Flooding {
             },
         };
         let forged = context.signed(from, forged);
-        // // Repeat the message in large groups. They decide fewer slots per second, so fewer overheard
+        // Repeat the message in large groups. They decide fewer slots per second, so fewer overheard
         // messages trigger the flood.
         for _ in 0..(context.nodes / 4).pow(2).max(1) {
             out.extend(to.iter().map(|to| outbound(from, to, forged.clone())));

@@ -36,7 +36,7 @@ impl Strategy for Greedy {
         let from = context.corrupted.iter().next().expect("somebody is corrupted");
         let primary = context.primary_of(context.view);
         let tells_all = self.tells_all || context.corrupted.contains(primary);
-        // // Broadcast only once in `nodes` times, so that the total traffic stays the same. Overheard
+        // Broadcast only once in `nodes` times, so that the total traffic stays the same. Overheard
         // requests trigger nothing, so that attackers do not amplify each other.
         let one_of = if tells_all { context.nodes as u64 } else { 1 };
         if matches!(message, Message::Request { .. }) || !context.prng.chance(1, one_of) {

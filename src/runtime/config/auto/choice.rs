@@ -127,7 +127,7 @@ fn pinned(machine: &Machine, request: &Request) -> Result<Choice, String> {
     let threads = spread.unwrap_or(on_first_node);
     let count = threads * request.shards;
 
-    // // One core must stay free for the system, unless this process is confined and so already leaves it
+    // One core must stay free for the system, unless this process is confined and so already leaves it
     // other CPUs.
     let is_confined = machine.is_confined() || 0 < request.first_core;
     if cores.len() < count + usize::from(!is_confined) {
@@ -163,7 +163,7 @@ fn pinned(machine: &Machine, request: &Request) -> Result<Choice, String> {
 fn candidates(machine: &Machine, request: &Request, allowed: &Cpus) -> Vec<Vec<usize>> {
     let mut cores = machine.one_per_core(allowed);
     if !cores.is_disjoint(&machine.isolated) {
-        // // The operator has isolated these cores for Quorate, so use only them, even if that means fewer
+        // The operator has isolated these cores for Quorate, so use only them, even if that means fewer
         // threads.
         cores = &cores & &machine.isolated;
     } else if request.first_core == 0 && usable(cores.len()) < cores.len() {
@@ -172,7 +172,7 @@ fn candidates(machine: &Machine, request: &Request, allowed: &Cpus) -> Vec<Vec<u
     }
     let mut cores: Vec<usize> = cores.into_iter().collect();
     if request.first_core == 0 {
-        // // Prefer cores whose hyperthreads are all allowed, because another process may run on the others.
+        // Prefer cores whose hyperthreads are all allowed, because another process may run on the others.
         cores.arrange_by_key(|cpu| (!machine.core_of(*cpu).is_subset(allowed), usize::MAX - cpu));
     }
     let mut nodes: Vec<Vec<usize>> = Vec::new();
@@ -183,7 +183,7 @@ fn candidates(machine: &Machine, request: &Request, allowed: &Cpus) -> Vec<Vec<u
         }
     }
     if request.first_core == 0 {
-        // // The network card's NUMA node wins unless another has more than twice its cores.
+        // The network card's NUMA node wins unless another has more than twice its cores.
         let rank = |node: &Vec<usize>| {
             let is_near = machine.near_nic.contains(&node[0]);
             (usize::MAX - node.len() * (1 + usize::from(is_near)), !is_near, node[0])

@@ -20,7 +20,7 @@ impl Uring {
                     self.arm_bell();
                 }
             }
-            // // Returning a receive buffer to the kernel has failed for lack of memory. Try again, or the
+            // Returning a receive buffer to the kernel has failed for lack of memory. Try again, or the
             // buffer would be lost.
             name if name & PROVIDE != 0 => {
                 let provide = self.buffers.provide(name as u16);
@@ -185,7 +185,7 @@ impl Uring {
         let Pending::Send { fd, sending } = &mut self.operations.get(index).pending else {
             unreachable!("only sends have loans");
         };
-        // // Repeat the send with a copy if zero-copy is refused: Unix sockets do not support it, and the
+        // Repeat the send with a copy if zero-copy is refused: Unix sockets do not support it, and the
         // pinned pages count against `RLIMIT_MEMLOCK`.
         sending.must_copy =
             matches!(-raw.result, libc::EOPNOTSUPP | libc::ENOBUFS | libc::ENOMEM | libc::EMSGSIZE);

@@ -40,7 +40,7 @@ impl UringOptions {
     pub const NODE: UringOptions = UringOptions {
         submissions: 256,
         completions: 2048,
-        // // Of 16 buffers of 16 KiB, 32 of 8 KiB and 64 of 4 KiB, this choice used the least CPU with 64
+        // Of 16 buffers of 16 KiB, 32 of 8 KiB and 64 of 4 KiB, this choice used the least CPU with 64
         // pipelining connections.
         receive_buffers: 32,
         receive_bytes: 8 * 1024,

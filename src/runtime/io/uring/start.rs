@@ -105,7 +105,7 @@ impl Uring {
                 crate::io::clock::monotonic().after(std::time::Duration::from_secs(CONNECT_SECONDS)),
             );
         }
-        // // Queue the connect and its timeout together. `push` could put held-back file writes between the
+        // Queue the connect and its timeout together. `push` could put held-back file writes between the
         // two, and a refused connect would then cancel a log write.
         self.queue_linked(&[connect.flags(Flags::IO_LINK).user_data(u64::from(index)), limit]);
     }

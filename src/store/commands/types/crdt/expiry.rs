@@ -1,8 +1,8 @@
 //! Expires the keys of an eventually consistent group, from feature level 4 on. A replica cannot know by
 //! itself that a key has expired: it may have missed a renewal of the deadline, or have a wrong clock.
 //!
-//! - At its deadline a key is *hidden*: it loses its record and keeps its CRDT items (see `item`). A renewal
-//!   or a corrected clock shows it again.
+//! - At its deadline a key is *hidden*: it loses its record, which is the value that clients see, and keeps
+//!   its CRDT items, which replicas merge (see `item`). A renewal or a corrected clock shows it again.
 //! - Its items are deleted once the protocol core knows that no replica can renew it.
 //! - A client that adds to a hidden key must get a new, empty one at once. The tombstones of the old items
 //!   keep their values (`Content::Expired`), and a replica that knows that the key had not expired writes
