@@ -129,7 +129,7 @@ fn a_byzantine_member_cannot_put_a_replica_to_sleep_that_is_behind() {
 
 #[cfg(feature = "canaries")]
 #[test]
-#[should_panic(expected = "linked_members() == level")]
+#[should_panic(expected = "linked_members() == in_sync")]
 fn a_replica_that_quiesces_on_one_report_is_found() {
     use quorate_core::base::canary::{self, Canary};
     canary::with(
