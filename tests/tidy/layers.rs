@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const TABLE: &str = "docs/internals/architecture.md";
 
-/// The modules of these crates may import each other. In `consensus`, the registry lists the cores, and they implement its traits. In
-/// `engine`, several modules add methods to the one public type.
-const UNLAYERED: &[&str] = &["consensus", "engine"];
+/// The modules of these crates may import each other. In `consensus`, the registry lists the cores, and they
+/// implement its traits. In `catalog` and `engine`, several modules add methods to the crate's main type.
+const UNLAYERED: &[&str] = &["catalog", "consensus", "engine"];
 
 /// Modules whose submodules have rows of their own.
 const LAYERED_FOLDERS: &[&str] = &["store/commands"];

@@ -26,7 +26,7 @@ pub mod take;
 pub use gaps::Gaps;
 pub use manifest::{ClassShape, Locations, Manifest};
 
-use super::members::{Failure, Kind};
+use crate::failure::{Failure, Kind};
 
 /// Receives the progress of long work. `()` ignores it.
 pub trait Progress {

@@ -68,6 +68,7 @@ fn facts() -> Facts {
         leader: Some(2),
         commit: 100,
         applied: 98,
+        feature_level: quorate_core::base::level::NEWEST,
         ..Facts::default()
     }
 }

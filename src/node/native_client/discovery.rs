@@ -101,11 +101,17 @@ mod tests {
     use quorate_runtime::config::Layers;
 
     fn five_nodes() -> Directory {
-        let mut text = format!("[node]\nid = 1\ndir = 'data'\n[cluster]\nid = '{}'\n", "07".repeat(16));
+        let key = |seed| quorate_core::crypto::SigningKey::from_entropy([seed; 32]).public();
+        let mut text = format!(
+            "[node]\nid = 1\ndir = 'data'\n[cluster]\nid = '{}'\ninitial_level = 5\noperator = '{}'\n",
+            "07".repeat(16),
+            key(99)
+        );
         for id in 1..=5 {
             text += &format!(
-                "[[cluster.members]]\nid = {id}\npeer = '127.0.0.1:7{id}00'\nclient = '127.0.0.1:7{id}01'\nkey = '{}'\n",
-                format!("{id:02x}").repeat(32)
+                "[[cluster.members]]\nid = {id}\npeer = '127.0.0.1:7{id}00'\nclient = '127.0.0.1:7{id}01'\nkey = '{}'\nsigning_key = '{}'\n",
+                format!("{id:02x}").repeat(32),
+                key(id)
             );
         }
         let config = Layers::from_text(&text, "/node.toml".as_ref()).unwrap().resolve().unwrap();

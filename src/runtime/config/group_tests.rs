@@ -46,7 +46,9 @@ fn the_tables_become_a_valid_catalog_and_can_be_written_again() {
         (NodeSet(0b101010), Some(64 << 20), 2)
     );
     let written: String = config.cluster.groups.iter().map(groups::to_toml).collect();
-    assert_eq!(new(&written, &flags).unwrap(), config);
+    // `genesis` keeps the settings as they were spelled, such as `64mb` for `64MiB`.
+    let reread = Resolved { genesis: config.genesis.clone(), ..new(&written, &flags).unwrap() };
+    assert_eq!(reread, config);
 }
 
 #[test]
