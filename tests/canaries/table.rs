@@ -79,7 +79,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::DuplicateApplied, Seeds { typical: 2, property: "exactly-once" }),
     (Canary::ForwardRenumbered, Seeds { typical: 2, property: "exactly-once" }),
     (Canary::ExpiryByLocalClock, Seeds { typical: 1, property: "state-machine-safety" }),
-    // This bug lets a read return a key after its deadline.
+    // It violates "no read returns a key after its deadline".
     (Canary::ReadIgnoresClock, directed!(reads::a_deadline_passes_in_an_idle_group)),
     (Canary::UnorderedBucket, directed!(modules::equal_states_have_equal_digests)),
     (Canary::SnapshotWithoutSessions, directed!(modules::a_repeated_batch_has_no_effect_after_a_snapshot)),
