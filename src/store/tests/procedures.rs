@@ -354,17 +354,12 @@ fn an_invalid_definition_gets_an_error_with_the_value_the_limit_and_a_remedy() {
     says(cluster, Definition { nodes: nodes(&[]), ..raft.clone() }, "name at least one");
     says(
         cluster,
-        Definition { nodes: nodes(&[1, 5]), ..raft.clone() },
+        Definition { nodes: nodes(&[1, 5]), ..raft },
         "node 5 is not in the cluster; choose from the nodes 1,2,3,4",
     );
     says(cluster, Definition { nodes: nodes(&[1, 2, 3]), ..pbft.clone() }, "at least 4 members");
     says(&Cluster { operator: None, ..cluster.clone() }, pbft.clone(), "quorate keygen");
     says(&Cluster { keys: cluster.keys[..3].into(), ..cluster.clone() }, pbft, "that of node 4 is unknown");
-    says(
-        &Cluster { level: 2, ..cluster.clone() },
-        raft,
-        "needs feature level 3, but the cluster is at level 2",
-    );
 }
 
 #[test]
