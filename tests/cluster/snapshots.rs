@@ -2,7 +2,7 @@
 //! replica is *fenced*: it refuses reads until it has been repaired.
 
 use super::harness::{Client, Cluster, Reply, Run, Stop, await_true, quorate};
-use quorate_core::base::GROUP_ONE;
+use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_replica::snapshot_files;
 use quorate_replica::snapshot_files::format::Reader;
 use std::io::Read;
@@ -165,6 +165,46 @@ fn a_chain_of_deltas_is_inspected_loaded_at_a_start_and_sent_to_a_follower() {
         cluster.kill(leader);
     }
     assert!(!cluster.stderr(leader).contains("damaged"), "{}", cluster.stderr(leader));
+}
+
+#[test]
+fn an_eventual_class_writes_deltas_that_survive_a_kill_and_end_with_a_compaction() {
+    let mut cluster =
+        start(Cluster::init_flags("eventual-chain", 1, &["--group", "seen:eventual:key:"]), "0s");
+    let directory = cluster.data_dir(1).join("snapshots");
+    let newest = || {
+        let files = snapshot_files::survey(&directory, GroupId(2)).ok()?;
+        Some(Reader::open(&files.first()?.path).ok()?.parts().to_vec())
+    };
+    let mut client = cluster.client(1);
+    fill(&mut client);
+    let padding = "p".repeat(4 << 10);
+    // Writes until the newest snapshot is a small delta, and later than the slot `after`.
+    let await_delta = |client: &mut Client, after: u64| {
+        let is_there = || {
+            (0..20).for_each(|_| assert_eq!(client.ask(["SET", "key:padding", &padding]), Reply::ok()));
+            let parts = newest().unwrap_or_default();
+            let [delta, .., full] = &parts[..] else { return false };
+            after < delta.slot.0 && delta.bytes < full.bytes / 10
+        };
+        await_true(is_there, || format!("the class has a small delta: {:?}", newest()));
+    };
+    await_delta(&mut client, 0);
+    assert_eq!(client.ask(["DEL", "key:7"]), Reply::Integer(1));
+    let applied = cluster.json(1, "/groups")["groups"][1]["applied"].as_u64().expect("it has a replica");
+    await_delta(&mut client, applied);
+
+    cluster.kill(1);
+    cluster.start_node(1);
+    cluster.await_leader();
+    let mut client = cluster.client(1);
+    let expected = Reply::bulk(&value(999));
+    await_true(|| client.ask(["GET", "key:999"]) == expected, || "the class serves its data".into());
+    assert_eq!(client.ask(["EXISTS", "key:7", "key:8"]), Reply::Integer(1));
+    await_delta(&mut client, applied);
+    let bases = newest().expect("it has a snapshot").split_off(1);
+    cluster.ctl_ok("compact");
+    assert!(bases.iter().all(|base| !base.path.exists()), "{bases:?}");
 }
 
 /// A base is an older snapshot file on which a delta snapshot builds.

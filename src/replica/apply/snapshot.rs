@@ -10,8 +10,8 @@ use super::pace::Pace;
 use super::permits::{Claim, Pool};
 use super::shared::Shared;
 use crate::groups::triggers::Triggers;
-use crate::snapshot_files::format::STUB_CHAIN_FILES_MAX;
-use quorate_core::base::{GroupId, Instant};
+use crate::snapshot_files::format::CHAIN_FILES_MAX;
+use quorate_core::base::{GroupId, Instant, Slot};
 use quorate_core::wire::hop::{Keep, SnapshotId};
 use quorate_store::SnapshotPurpose;
 
@@ -236,7 +236,7 @@ impl<M: HostedMachine> Hosted<M> {
     /// The approximate number of bytes that a snapshot writes, regardless of what has changed.
     pub(super) fn snapshot_bytes(&self) -> u64 {
         let full = self.keyspace().bytes_with_stubs();
-        full.map_or(self.applier().machine().size_bytes(), |full| full / STUB_CHAIN_FILES_MAX as u64)
+        full.map_or(self.applier().machine().size_bytes(), |full| full / CHAIN_FILES_MAX as u64)
     }
 
     pub(super) fn begin_snapshot(&mut self, shared: &Shared, is_urgent: bool) {
@@ -247,7 +247,8 @@ impl<M: HostedMachine> Hosted<M> {
             self.usage.wanted_snapshot.set(0);
         }
         self.indexing.iter_mut().for_each(|indexing| indexing.has_new_snapshot = true);
-        self.begin_snapshot_for(SnapshotPurpose::Incremental, shared.now, is_urgent);
+        let base = Some(Slot(self.usage.delta_base.get())).filter(|base| *base != Slot::ZERO);
+        self.begin_snapshot_for(SnapshotPurpose::Incremental { base }, shared.now, is_urgent);
     }
 
     fn begin_snapshot_for(&mut self, purpose: SnapshotPurpose, now: Instant, is_urgent: bool) {

@@ -29,6 +29,8 @@ pub struct Usage {
     pub logged_bytes: SharedCounter,
     /// If nonzero, a snapshot at this slot or later is wanted.
     pub wanted_snapshot: SharedCounter,
+    /// The slot of the durable snapshot that the next one may be a delta on; 0 for none.
+    pub delta_base: SharedCounter,
     /// Whether the log has been asked to drop what a snapshot covers since the disk became short.
     pub is_trimmed: SharedCounter,
     /// Whether too few members have disk space to form a quorum.

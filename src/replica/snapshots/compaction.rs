@@ -139,12 +139,6 @@ impl Core {
             return Ok(());
         }
         let (_turn, from) = (self.publishing.acquire_permit(1).await?, Slot(steps.clean_from.get()));
-        // Make the next snapshot a full one, because a delta would still need files from before the purge. A
-        // store whose snapshots refer to values on disk (stubs) decides that by itself.
-        if let Some(newest) = self.newest(group.id).filter(|it| it.parts.iter().any(|part| part.slot < from))
-        {
-            newest.baseline.borrow_mut().take_if(|baseline| !baseline.uses_stubs());
-        }
         let oldest =
             self.snapshot_sets.borrow().get(&group.id).map(|set| set.oldest_file()).unwrap_or_default();
         if from <= oldest && self.export_slot(group.id).is_none_or(|export| from <= export) {

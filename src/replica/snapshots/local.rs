@@ -130,7 +130,7 @@ impl Core {
         if self.group(id.group).is_none() {
             return Writer::recycle(directory, id).await;
         }
-        let mut base = self.newest(id.group).filter(|newest| newest.baseline.borrow().is_some());
+        let mut base = self.newest(id.group).filter(|newest| newest.chain.get().is_some());
         if let Some(newest) = &base
             && !newest.is_whole().await
         {
@@ -177,11 +177,19 @@ impl Core {
         }
     }
 
+    /// Tells the store which snapshot its next one may be a delta on.
+    pub(super) fn note_base(&self, id: GroupId) {
+        let base = self.newest(id).and_then(|newest| newest.chain.get());
+        if let Some(group) = self.group(id) {
+            group.usage.delta_base.set(base.map_or(0, |chain| chain.slot.0));
+        }
+    }
+
     fn own_failed(&self, id: SnapshotId, error: &io::Error) {
         self.failed(id, &error.to_string());
         // Make the next snapshot a full one. It overwrites the *spare* file (a replaced snapshot's file, kept
         // for reuse), so it may fit on a disk that has no space for a delta.
-        self.newest(id.group).into_iter().for_each(|newest| drop(newest.baseline.take()));
+        self.newest(id.group).into_iter().for_each(|newest| newest.chain.set(None));
         self.note_base(id.group);
         self.fail_waiters(id.group, &format!("cannot write the snapshot: {error}"));
     }

@@ -69,7 +69,7 @@ impl SnapshotSet {
         let mut replaced = Replaced { files: self.paths(), ..Replaced::default() };
         self.lost.clear();
         let mut retired = self.newest.replace(Retained { volume, asked_at: None });
-        retired.iter().for_each(|retired| drop(retired.volume.baseline.take()));
+        retired.iter().for_each(|retired| retired.volume.chain.set(None));
         if keep_previous && retired.is_some() {
             retired = std::mem::replace(&mut self.previous, retired);
         }
@@ -103,7 +103,7 @@ impl SnapshotSet {
         let (previous, newest) = (self.previous.take_if(is_it), self.newest.take_if(is_it));
         let named = previous.iter().chain(&newest);
         self.lost.extend(named.flat_map(|retained| &retained.volume.parts).map(|part| part.path.clone()));
-        newest.iter().for_each(|newest| drop(newest.volume.baseline.take()));
+        newest.iter().for_each(|newest| newest.volume.chain.set(None));
         newest.is_some()
     }
 

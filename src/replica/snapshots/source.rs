@@ -5,7 +5,7 @@
 //! a *chain*. A *range* is one bucket of the store's hash table, the unit of state transfer.
 
 use super::rate_limit::Pace;
-use crate::snapshot_files::format::{self, Baseline, Part, Reader};
+use crate::snapshot_files::format::{self, Chain, Part, Reader};
 use crate::sync::env;
 use crate::sync::env::file::{File, Open};
 use bytes::{Bytes, BytesMut};
@@ -54,13 +54,12 @@ impl Readers {
 /// A snapshot's files. After [`Volume::close`] they are open only while it is being read.
 pub(super) struct Volume {
     pub(super) id: SnapshotId,
-    /// The snapshot's length. It is only an upper bound for a delta that has *stubs* (references to long
-    /// values on disk).
+    /// The snapshot's length. It is only an upper bound for a delta.
     pub(super) bytes: u64,
     /// The snapshot's own file, followed by its bases.
     pub(super) parts: Vec<Part>,
     /// Set while the next snapshot can be a delta on this one.
-    pub(super) baseline: RefCell<Option<Rc<Baseline>>>,
+    pub(super) chain: Cell<Option<Chain>>,
     form: Form,
     /// The positions of its ranges, computed on first use.
     index: RefCell<Option<Rc<Index>>>,
@@ -87,7 +86,7 @@ impl Volume {
     pub(super) fn new(id: SnapshotId, bytes: u64, path: PathBuf, file: File) -> Volume {
         let (parts, form) =
             (vec![Part { path, slot: id.slot, bytes }], Form::Plain(Some(Rc::new(file)).into()));
-        Volume { id, bytes, parts, baseline: RefCell::default(), form, index: RefCell::default() }
+        Volume { id, bytes, parts, chain: Cell::new(None), form, index: RefCell::default() }
     }
 
     pub(super) fn packed(id: SnapshotId, bytes: u64, parts: Vec<Part>, readers: Rc<Readers>) -> Volume {
@@ -97,7 +96,7 @@ impl Volume {
             kept: RefCell::default(),
             len: Cell::new(None),
         });
-        Volume { id, bytes, parts, baseline: RefCell::default(), form, index: RefCell::default() }
+        Volume { id, bytes, parts, chain: Cell::new(None), form, index: RefCell::default() }
     }
 
     /// Opens a file of any form.
@@ -105,11 +104,11 @@ impl Volume {
         let own = path.clone();
         let describe = move || -> io::Result<_> {
             let reader = format::is_packed(&own)?.then(|| Reader::open(&own)).transpose()?;
-            Ok(reader.map(|reader| (reader.size(), reader.parts().to_vec(), reader.baseline())))
+            Ok(reader.map(|reader| (reader.size(), reader.parts().to_vec(), reader.chain_to_extend())))
         };
-        if let Some((bytes, parts, baseline)) = env::unblock(describe).await? {
+        if let Some((bytes, parts, chain)) = env::unblock(describe).await? {
             let volume = Volume::packed(id, bytes, parts, readers.clone());
-            return Ok(Volume { baseline: baseline.map(Rc::new).into(), ..volume });
+            return Ok(Volume { chain: Cell::new(chain), ..volume });
         }
         let file = File::open(&path, Open::Read).await?;
         Ok(Volume::new(id, file.size().await?, path, file))

@@ -284,16 +284,6 @@ impl Core {
         Ok(())
     }
 
-    /// Tells the store which snapshot its next one may be a delta on.
-    pub(super) fn note_base(&self, group: GroupId) {
-        let base = self
-            .newest(group)
-            .filter(|newest| newest.baseline.borrow().as_ref().is_some_and(|it| it.uses_stubs()));
-        self.values()
-            .into_iter()
-            .for_each(|values| values.set_base(group, base.as_ref().map(|it| it.id.slot)));
-    }
-
     /// Frees the values that were needed only by snapshots that are now gone.
     pub(super) fn note_retention(&self, group: GroupId) {
         let oldest = self.snapshot_sets.borrow().get(&group).and_then(|set| set.oldest_slot());

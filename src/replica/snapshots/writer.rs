@@ -1,4 +1,6 @@
-//! [`Writer`]: writes a snapshot file under a temporary name in large chunks, syncs it, and then renames it. A *plain* file holds the state machine's bytes, and a *packed* file holds them compressed. A packed file is either *full*, or a *delta* with only the changes since an earlier snapshot, its *base*.
+//! [`Writer`]: writes a snapshot file under a temporary name in large chunks, syncs it, and then renames it. A
+//! *plain* file holds the state machine's bytes, and a *packed* file holds them compressed. A packed file is
+//! either *full*, or a *delta* with only the changes since an earlier snapshot, its *base*.
 //!
 //! Writes are buffered, but each is flushed to disk immediately and then evicted from the page cache. So the
 //! final sync is short, the log's writes do not queue behind a large flush, and a rarely read file takes no
@@ -15,7 +17,7 @@
 
 use super::rate_limit::Pace;
 use super::source::{Readers, Volume, read_exactly};
-use crate::snapshot_files::format::{Baseline, Encoder, Part};
+use crate::snapshot_files::format::{Chain, Encoder, Part};
 use crate::snapshot_files::{path_of, spare_path, temporary_path_of};
 use crate::sync::env;
 use crate::sync::env::file::{File, Open};
@@ -23,6 +25,7 @@ use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::fs;
+use quorate_store::snapshot::merge::base_of;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::{Rc, Weak};
@@ -55,19 +58,22 @@ pub(super) struct Writer {
 
 /// The state of a packed file.
 struct Packing {
-    /// `None` once the snapshot is complete. `bytes` and `baseline` are set then.
+    /// `None` once the snapshot is complete. `chain` is set then.
     encoder: Option<Encoder>,
-    bytes: u64,
-    /// What the next snapshot needs in order to be a delta on this one.
-    baseline: Option<Baseline>,
+    chain: Option<Chain>,
     /// Whether the store has produced a delta on another snapshot than `base`.
     lacks_base: bool,
-    /// The snapshot that this one may be a delta on, and its files.
-    base: Option<(Weak<Volume>, Vec<Part>)>,
-    /// The spare file, until the encoder has chosen between a full snapshot and a delta. Only a full snapshot
-    /// takes it, because a delta would free most of its blocks.
-    spare: Option<PathBuf>,
+    /// The snapshot that this one may be a delta on. It is dropped if the first bytes show a full snapshot.
+    base: Option<Base>,
     readers: Rc<Readers>,
+}
+
+struct Base {
+    volume: Weak<Volume>,
+    chain: Chain,
+    parts: Vec<Part>,
+    /// The spare file. Only a full snapshot takes it, because a delta would free most of its blocks.
+    spare: PathBuf,
 }
 
 impl Writer {
@@ -83,12 +89,16 @@ impl Writer {
         base: Option<&Rc<Volume>>,
         readers: &Rc<Readers>,
     ) -> io::Result<Writer> {
-        let baseline = base.and_then(|base| base.baseline.borrow().clone());
-        let base = base.filter(|_| baseline.is_some()).map(|base| (Rc::downgrade(base), base.parts.clone()));
+        let base = base.and_then(|volume| {
+            Some(Base {
+                volume: Rc::downgrade(volume),
+                chain: volume.chain.get()?,
+                parts: volume.parts.clone(),
+                spare: spare_path(directory, id.group),
+            })
+        });
         let writer = Writer::open(directory, id, "own", base.is_none(), Open::Create).await?;
-        let spare = base.is_some().then(|| spare_path(directory, id.group));
-        let packing = Packing { base, spare, ..Packing::new(id, baseline, readers) };
-        Ok(Writer { packing: Some(Box::new(packing)), ..writer })
+        Ok(Writer { packing: Some(Box::new(Packing::new(id, base, readers))), ..writer })
     }
 
     /// Begins a compressed snapshot that keeps its temporary name.
@@ -182,9 +192,12 @@ impl Writer {
         let Some(encoder) = self.packing.as_mut().and_then(|packing| packing.encoder.as_mut()) else {
             return self.store(bytes, pace).await;
         };
-        encoder.feed(bytes);
+        let is_beginning = encoder.position() == 0;
+        encoder.literal(bytes);
         let output = encoder.output();
-        self.follow_form().await;
+        if is_beginning {
+            self.follow_form(bytes).await;
+        }
         self.store(&output, pace).await?;
         if let Some(encoder) = self.packing.as_mut().and_then(|packing| packing.encoder.as_mut()) {
             encoder.reuse(output);
@@ -192,13 +205,15 @@ impl Writer {
         Ok(())
     }
 
-    /// Moves to the spare file if the encoder has just chosen a full snapshot. Only the header precedes that, and it is still buffered.
-    async fn follow_form(&mut self) {
+    /// Learns from the first bytes whether the store writes a delta on the base. If not, moves to the spare
+    /// file, which is possible because nothing has been written yet.
+    async fn follow_form(&mut self, beginning: &[u8]) {
         let Some(packing) = &mut self.packing else { return };
-        let Some(is_delta) = packing.encoder.as_ref().and_then(Encoder::is_delta) else { return };
-        let Some(spare) = packing.spare.take().filter(|_| !is_delta) else { return };
-        packing.base = None;
-        if env::file::rename(spare, &self.path).await.is_ok()
+        let wanted = base_of(beginning);
+        let unused = packing.base.take_if(|base| wanted != Some(base.chain.slot));
+        packing.lacks_base = wanted.is_some() && packing.base.is_none();
+        if let Some(unused) = unused
+            && env::file::rename(unused.spare, &self.path).await.is_ok()
             && let Some(file) = self.file.take()
         {
             let _ = file.close().await;
@@ -207,23 +222,17 @@ impl Writer {
 
     /// Appends the end of a packed file.
     async fn finish_packing(&mut self, pace: &Pace) -> io::Result<()> {
-        self.packing
-            .iter_mut()
-            .flat_map(|packing| &mut packing.encoder)
-            .for_each(|encoder| encoder.choose(true));
-        self.follow_form().await;
         let Some(packing) = &mut self.packing else { return Ok(()) };
         let Some(encoder) = packing.encoder.take() else { return Ok(()) };
-        let output;
-        packing.lacks_base = encoder.lacks_base;
-        (output, packing.bytes, packing.baseline) = encoder.finish();
+        let (output, chain) = encoder.finish(packing.base.as_ref().map(|base| base.chain));
+        packing.chain = Some(chain);
         self.store(&output, pace).await
     }
 
     /// Whether this is a delta on a snapshot other than `newest`. That base may have been deleted.
     pub(super) fn has_lost_base(&self, newest: Option<&Rc<Volume>>) -> bool {
         let base = self.packing.as_ref().and_then(|packing| packing.base.as_ref());
-        base.is_some_and(|(base, _)| newest.is_none_or(|newest| !Rc::downgrade(newest).ptr_eq(base)))
+        base.is_some_and(|base| newest.is_none_or(|newest| !Rc::downgrade(newest).ptr_eq(&base.volume)))
             || self.packing.as_ref().is_some_and(|packing| packing.lacks_base)
     }
 
@@ -306,9 +315,10 @@ impl Writer {
         let Some(packing) = packing else { return Volume::new(id, written, path, file) };
         let _ = file.close().await;
         let mut parts = vec![Part { path, slot: id.slot, bytes: written }];
-        parts.extend(packing.base.into_iter().flat_map(|(_, parts)| parts));
-        let volume = Volume::packed(id, packing.bytes, parts, packing.readers);
-        volume.baseline.replace(packing.baseline.map(Rc::new));
+        parts.extend(packing.base.into_iter().flat_map(|base| base.parts));
+        let chain = packing.chain.expect("a complete file has its end");
+        let volume = Volume::packed(id, chain.literal_bytes, parts, packing.readers);
+        volume.chain.set(chain.may_grow().then_some(chain));
         volume
     }
 
@@ -334,9 +344,14 @@ impl Writer {
 }
 
 impl Packing {
-    fn new(id: SnapshotId, baseline: Option<Rc<Baseline>>, readers: &Rc<Readers>) -> Packing {
-        let (encoder, readers) = (Some(Encoder::new(id, baseline)), readers.clone());
-        Packing { encoder, bytes: 0, baseline: None, lacks_base: false, base: None, spare: None, readers }
+    fn new(id: SnapshotId, base: Option<Base>, readers: &Rc<Readers>) -> Packing {
+        Packing {
+            encoder: Some(Encoder::new(id)),
+            chain: None,
+            lacks_base: false,
+            base,
+            readers: readers.clone(),
+        }
     }
 }
 

@@ -26,8 +26,8 @@ pub enum SnapshotPurpose {
     /// A snapshot that does not depend on an earlier one.
     #[default]
     Export,
-    /// A snapshot that the replica keeps. It may be a delta on the previous one.
-    Incremental,
+    /// A snapshot that the replica keeps. It is a delta on `base` if the table has the changes since that slot.
+    Incremental { base: Option<Slot> },
 }
 
 impl Keyspace {
@@ -168,13 +168,18 @@ impl Keyspace {
 
     pub(super) fn begin_saving(&mut self, id: SnapshotId, sessions: &Sessions) {
         let (table, purpose) = (&mut self.state.table, std::mem::take(&mut self.purpose));
+        let is_separated = table.storage.is_separated;
         let content = match purpose {
-            _ if !table.storage.is_separated => Content::Whole,
-            SnapshotPurpose::Export => Content::Stubs,
-            SnapshotPurpose::Incremental => {
-                let base = table.storage.values().begin_incremental(id.group);
+            SnapshotPurpose::Export if is_separated => Content::Stubs,
+            SnapshotPurpose::Incremental { base } if is_separated => {
+                table.storage.values().begin_incremental(id.group);
                 table.begin_incremental(id.slot, base)
             }
+            SnapshotPurpose::Incremental { base } if table.storage.disk.is_none() => {
+                table.begin_incremental(id.slot, base)
+            }
+            // A table that is yet to be separated changes its form then, so no delta could follow.
+            _ => Content::Whole,
         };
         let mut preamble = match &content {
             Content::Incremental(Some(delta)) => {
@@ -182,13 +187,12 @@ impl Keyspace {
             }
             _ => Vec::new(),
         };
-        let has_stubs = table.storage.is_separated;
         preamble.extend(format::preamble(
             &header(table, id, sessions),
             sessions,
             table.watches(),
             &self.state.routing,
-            has_stubs,
+            is_separated,
         ));
         table.begin_saving(Saving::new(&preamble, table, content));
     }

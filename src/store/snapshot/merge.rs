@@ -1,10 +1,10 @@
-//! [`Merge`]: reads a full checkpoint and its deltas as if they were one full checkpoint of the newest state.
+//! [`Merge`]: reads a full snapshot and its deltas as if they were one full snapshot of the newest state.
 //!
-//! A *checkpoint* here is a snapshot that has stubs (references) in place of long values, and a *delta* has
-//! only the records changed since its base. Each of these files is a *layer*. All layers have their buckets
-//! in order, so only one bucket of each is in memory at a time.
+//! A *delta* has only the records changed since its base. Each of these files is a *layer*. All layers have
+//! their buckets in order, so only one bucket of each is in memory at a time.
 
-use crate::table::format::{self, BUCKET, DELTA_BYTES, MAGIC_OF_DELTA, MAGIC_OF_STUBS, REMOVED};
+pub use crate::table::format::DELTA_BYTES;
+use crate::table::format::{self, BUCKET, MAGIC_OF_DELTA, MAGIC_OF_STUBS, REMOVED};
 use crate::table::record::Kind;
 use bytes::Buf;
 use quorate_core::base::Slot;
@@ -21,7 +21,7 @@ const WINDOW_BYTES: usize = 256 << 10;
 /// Layer 0 is the newest.
 pub type Source<'a> = &'a mut dyn FnMut(usize, u64, usize) -> io::Result<Vec<u8>>;
 
-/// Whether the snapshot that starts with these bytes is a full checkpoint.
+/// Whether the snapshot that starts with these bytes is full, and has stubs (references) for long values.
 pub fn uses_stubs(beginning: &[u8]) -> bool {
     beginning.starts_with(MAGIC_OF_STUBS)
 }
@@ -32,7 +32,7 @@ pub fn base_of(beginning: &[u8]) -> Option<Slot> {
 }
 
 fn damage() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "a file of the checkpoint is malformed")
+    io::Error::new(io::ErrorKind::InvalidData, "a file of the snapshot is malformed")
 }
 
 fn take_sized<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
@@ -109,7 +109,7 @@ impl Cursor {
     }
 }
 
-/// The read positions in a full checkpoint and its deltas.
+/// The read positions in a full snapshot and its deltas.
 pub struct Merge {
     cursors: Vec<Cursor>,
     /// For each known window, its offset in the output and its start offset in each layer.
@@ -122,14 +122,14 @@ pub struct Merge {
 }
 
 impl Merge {
-    /// `layers` counts the full checkpoint and its deltas.
+    /// `layers` counts the full snapshot and its deltas.
     pub fn new(layers: usize) -> Merge {
         let (cursors, windows) =
             ((0..layers).map(|_| Cursor::default()).collect(), vec![(0, vec![0; layers].into())]);
         Merge { cursors, windows, window: None, hasher: blake3::Hasher::new(), size: None }
     }
 
-    /// The length of the merged checkpoint, once it has been read to its end.
+    /// The length of the merged snapshot, once it has been read to its end.
     pub fn size(&self) -> Option<u64> {
         self.size
     }

@@ -1,4 +1,4 @@
-//! Splits a snapshot's bytes into the pieces that an incremental snapshot compares: the preamble, bucket
+//! Splits a snapshot's bytes into the pieces that the continuous backup compares: the preamble, bucket
 //! headers, records and hash fields.
 //!
 //! A [`Splitter`] verifies nothing. Bytes that it does not understand come out as they are, so the pieces

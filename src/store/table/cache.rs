@@ -89,6 +89,7 @@ impl Table {
     pub fn separate(&mut self) {
         let counted = self.storage.may_evict();
         self.storage.is_separated = true;
+        self.delta = None;
         self.used.iter().for_each(|at| self.digesting.mark(at));
         self.storage.publish();
         if !counted {

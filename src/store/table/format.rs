@@ -29,8 +29,8 @@
 //!
 //! A *separated* state stores its long values apart, on disk. Its snapshot, a *checkpoint*, has the newest
 //! magic, and a *stub* that refers to each long value. A *delta* is the magic `QUODELT1` and its base's slot
-//! u64, followed by a checkpoint that has only the changed and the removed records, and the totals of the
-//! whole state.
+//! u64, followed by a snapshot of any magic that has only the changed and the removed records, and the totals
+//! of the whole state.
 //!
 //! A bucket's bytes are canonical: equal buckets have equal bytes, whatever their history. The last 32 bytes
 //! of a snapshot are the BLAKE3 of all bytes before them, so a snapshot can be checked without parsing it.
@@ -62,8 +62,8 @@ pub(crate) const MAGICS: [&[u8; 8]; 4] = [MAGIC, MAGIC_OF_MEMBERS, MAGIC_OF_WATC
 /// lengths.
 pub(crate) const MAGIC_OF_STUBS: &[u8; 8] = b"QUOSNAP6";
 pub(crate) const MAGIC_OF_DELTA: &[u8; 8] = b"QUODELT1";
-/// The bytes of a delta before its checkpoint.
-pub(crate) const DELTA_BYTES: usize = 16;
+/// The bytes of a delta before its snapshot.
+pub const DELTA_BYTES: usize = 16;
 pub(crate) const STUB: u8 = 8;
 pub(crate) const REMOVED: u8 = 9;
 /// A section with the records of a bucket.
@@ -223,6 +223,7 @@ pub(crate) fn changes(
     number: u32,
     records: &mut [&Record],
     mut removed: Vec<Box<[u8]>>,
+    form: Form,
     storage: &mut Storage,
 ) {
     super::key_order::sort(records);
@@ -233,12 +234,12 @@ pub(crate) fn changes(
     let mut records = records.iter().peekable();
     for key in removed {
         while let Some(before) = records.next_if(|record| record.key() < &key[..]) {
-            record(out, before, Form::StoredStubs, storage);
+            record(out, before, form, storage);
         }
         record_header(out, REMOVED, &key, Stamp::ZERO);
         put_sized(out, &[]);
     }
-    records.for_each(|it| record(out, it, Form::StoredStubs, storage));
+    records.for_each(|it| record(out, it, form, storage));
 }
 
 #[inline(always)]

@@ -6,8 +6,8 @@
 //! is taken. `FLUSHALL` hands over the old buckets, which then no longer change.
 //!
 //! A table whose values can be on disk writes *stubs* (references) for long values, so no write waits for a
-//! read. Its buckets are output in order, which merging a delta requires, so a bucket that was written early
-//! is buffered until its turn.
+//! read. Its buckets are output in order, as are those of any snapshot that a delta can follow, because merging
+//! requires that. A bucket that was written early is then buffered until its turn.
 
 use super::bits::Bits;
 use super::bucket::Buckets;
@@ -37,8 +37,8 @@ pub(crate) enum Content {
     Whole,
     /// All records, with stubs for long values.
     Stubs,
-    /// Like `Stubs`, and this snapshot is the base of the next delta. If a delta is given, only its records
-    /// are written.
+    /// This snapshot is the base of the next delta. If a delta is given, only its records are written. Long
+    /// values are stubs if the table keeps them on disk.
     Incremental(Option<Delta>),
 }
 
@@ -50,15 +50,16 @@ impl Content {
         records: &mut [&Record],
         storage: &mut Storage,
     ) {
+        let has_stubs = storage.is_separated && !matches!(self, Content::Whole);
+        let form = if has_stubs { Form::StoredStubs } else { Form::Whole };
         match self {
             Content::Incremental(Some(delta)) => {
                 let mut changed: Group<&Record> =
                     records.iter().copied().filter(|it| it.has(CHANGED)).collect();
-                format::changes(out, number, &mut changed, delta.take_removed(number), storage);
+                format::changes(out, number, &mut changed, delta.take_removed(number), form, storage);
             }
             _ if records.is_empty() => {}
-            Content::Whole => format::bucket(out, number, records, Form::Whole, storage),
-            _ => format::bucket(out, number, records, Form::StoredStubs, storage),
+            _ => format::bucket(out, number, records, form, storage),
         }
     }
 }
@@ -74,7 +75,7 @@ struct Early {
 /// A snapshot in progress.
 pub(crate) struct Saving {
     content: Content,
-    /// Whether the buckets must be output in order, because the table's values can be on disk.
+    /// Whether the buckets must be output in order, for a delta or because the table's values can be on disk.
     pub is_ordered: bool,
     pub read_ahead: ReadAhead,
     saved: Bits,
@@ -107,9 +108,10 @@ impl Saving {
         let buckets = table.bucket_count();
         let mut out = BytesMut::with_capacity(CHUNK_BYTES * 2);
         out.put_slice(preamble);
+        let is_incremental = matches!(content, Content::Incremental(_));
         Saving {
             content,
-            is_ordered: table.storage.is_separated || table.storage.has_cold(),
+            is_ordered: is_incremental || table.storage.is_separated || table.storage.has_cold(),
             read_ahead: ReadAhead::default(),
             saved: Bits::new(buckets),
             next: 0,
@@ -140,9 +142,10 @@ impl Saving {
             let records =
                 buckets.at(Place { bucket: at as u32, mark }).filter(|it| !is_delta || it.has(CHANGED));
             let copy = |record: &Record| {
-                let mut copy = match record.is_long() {
-                    true => record.stub(mark, record.key(), storage.store_old(record)),
-                    false => record.clone(),
+                let mut copy = if record.is_long() && storage.disk.is_some() {
+                    record.stub(mark, record.key(), storage.store_old(record))
+                } else {
+                    record.clone()
                 };
                 copy.set_flags(0, CHANGED);
                 copy
@@ -165,9 +168,11 @@ impl Saving {
         }
         numbers.sort_unstable();
         numbers.dedup();
-        let mut handles = self.originals.unchanged(&places, buckets, Record::is_unstored);
-        numbers.iter().for_each(|at| _ = self.add_unstored(*at, buckets, &mut handles));
-        storage.hash_all(buckets, &handles, true);
+        if storage.is_separated {
+            let mut handles = self.originals.unchanged(&places, buckets, Record::is_unstored);
+            numbers.iter().for_each(|at| _ = self.add_unstored(*at, buckets, &mut handles));
+            storage.hash_all(buckets, &handles, true);
+        }
         if !numbers.is_empty() {
             self.write_early(&numbers, buckets, storage);
         }
@@ -268,7 +273,7 @@ impl Saving {
         let frozen = self.frozen.take();
         while self.next < self.buckets && 0 < budget {
             let mut numbers = self.next_numbers(budget);
-            if self.is_ordered {
+            if self.is_ordered && storage.disk.is_some() {
                 budget = budget.saturating_sub(self.prepare(
                     &mut numbers,
                     live,

@@ -146,8 +146,6 @@ struct Retention {
     is_closed: bool,
     /// The slot of the oldest checkpoint that is kept.
     oldest: Slot,
-    /// The checkpoint that the next one may be a delta on.
-    base: Option<Slot>,
 }
 
 impl Retention {
@@ -323,18 +321,12 @@ impl Values {
         }
     }
 
-    /// Notes that a checkpoint of the group begins. Returns the checkpoint that it may be a delta on.
-    pub(crate) fn begin_incremental(&self, group: GroupId) -> Option<Slot> {
+    /// Notes that a checkpoint of the group begins.
+    pub(crate) fn begin_incremental(&self, group: GroupId) {
         let mut inner = self.inner();
         let retention = inner.groups.entry(group).or_default();
         retention.is_closed = true;
         retention.revive();
-        retention.base
-    }
-
-    /// Names the durable checkpoint that the group's next one may be a delta on.
-    pub fn set_base(&self, group: GroupId, base: Option<Slot>) {
-        self.inner().groups.entry(group).or_default().base = base;
     }
 
     /// Records that the group keeps no checkpoint before `oldest`.

@@ -7,13 +7,13 @@
 
 use super::client::DestinationClient;
 use super::compare::Comparer;
+use super::deduplication::{Baseline, Deduplicator, Packed};
 use super::objects::Checkpoint;
 use super::shipping::{Job, Shipping};
 use super::{Failure, Kind, failure, retention};
 use bytes::Bytes;
 use quorate_core::base::{GroupId, SortedMap, lock};
 use quorate_replica::groups::captures::{CaptureItem, Marker};
-use quorate_replica::snapshot_files::format::{Baseline, Encoder};
 use quorate_replica::status::audit::now_ms;
 use quorate_replica::sync::env;
 use quorate_runtime::io::driver::Doorbell;
@@ -128,11 +128,11 @@ impl StateWorker {
         let state = next.as_deref().and_then(|head| quorate_store::id_of(head).ok()).ok_or_else(gone)?;
         (checkpoint.slot, checkpoint.timestamp_ms) = (state.slot.0, state.stamp.0);
         let base = self.bases.get(&id.0).filter(|(earlier, _)| earlier.slot < checkpoint.slot).cloned();
-        let (mut encoder, mut part) =
-            (Encoder::new(state, base.as_ref().map(|(_, it)| it.clone())), Vec::new());
+        let (mut deduplicator, mut part) =
+            (Deduplicator::new(state, base.as_ref().map(|(_, it)| it.clone())), Vec::new());
         while let Some(chunk) = next {
-            encoder.feed(&chunk);
-            part.append(&mut encoder.output());
+            deduplicator.feed(&chunk);
+            part.append(&mut deduplicator.output());
             if PART_BYTES <= part.len() {
                 self.put_part(checkpoint, &mut part).await?;
             }
@@ -141,10 +141,11 @@ impl StateWorker {
         if group.status.repairing.get() != 0 {
             return Err(failure(Kind::Unhealthy, format!("group {id} is being repaired on this node")));
         }
-        encoder.choose(true);
-        let root = base.filter(|_| encoder.is_delta() == Some(true)).map(|(earlier, _)| earlier.root_ms);
-        checkpoint.root_ms = root.unwrap_or(checkpoint.taken_ms);
-        let (rest, _, baseline) = encoder.finish();
+        let Packed { rest, is_delta, baseline } = deduplicator.finish();
+        checkpoint.root_ms = match base {
+            Some((earlier, _)) if is_delta => earlier.root_ms,
+            _ => checkpoint.taken_ms,
+        };
         part.extend(rest);
         self.put_part(checkpoint, &mut part).await?;
         self.client.put(&checkpoint.name(), Vec::new(), &[]).await.map(|()| baseline)

@@ -14,6 +14,7 @@ mod checkpoints;
 mod client;
 mod compare;
 pub(crate) mod cut;
+mod deduplication;
 mod destination;
 mod inventory;
 mod ledger;

@@ -1,26 +1,26 @@
 //! The file formats of snapshots. A [`Reader`] returns the bytes that the state machine wrote, whatever form
 //! the file has.
 //!
-//! A *plain* file holds those bytes. A *packed* file holds them compressed, and needs feature level 3. A
-//! packed file is either *full*, or a *delta* that copies unchanged ranges from its *base*, the snapshot
-//! before it. A delta and its bases down to a full file are a *chain*.
+//! A *plain* file holds those bytes, and a *packed* file holds them compressed. A packed file is either
+//! *full*, or a *delta* on its *base*, the snapshot before it. A delta and its bases down to a full file are a
+//! *chain*.
 //!
-//! A snapshot *with stubs* refers to long values on disk instead of containing them. Its delta copies
-//! nothing, but holds the changed records, which a reader merges with those of its bases.
+//! The store writes a replica's deltas. They hold the changed and the removed records, which a reader merges
+//! with those of the bases. A delta can instead copy unchanged ranges from its base. The checkpoints of the
+//! continuous backup do that, and so did the snapshots of releases up to 0.3.0 that had no *stubs*, which are
+//! references to long values on disk.
 //!
 //! - `layout`: the bytes of a packed file.
-//! - `encoder`: creates a packed file, and chooses between full and delta.
-//! - `fingerprints`: finds the unchanged records without reading the base.
+//! - `encoder`: creates a packed file.
 //! - `reader`: reads any file at any offset.
 
 mod encoder;
-mod fingerprints;
 mod layout;
 mod reader;
 #[cfg(test)]
 mod tests;
 
-pub use encoder::{Baseline, Encoder};
+pub use encoder::{BASE_BYTES_MIN, Chain, Encoder};
 pub(crate) use layout::Block;
 pub(crate) use reader::is_packed;
 pub use reader::{Part, Reader};
@@ -28,11 +28,8 @@ pub use reader::{Part, Reader};
 use quorate_core::base::{GroupId, Slot, Stamp, Term};
 use quorate_core::wire::hop::SnapshotId;
 
-/// The most files in a chain.
-const CHAIN_FILES_MAX: usize = 16;
-/// The most files in a chain of snapshots with stubs. Amortized, a full one adds at most a 64th of its size
-/// to each delta.
-pub(crate) const STUB_CHAIN_FILES_MAX: usize = 64;
+/// The most files in a chain. Amortized, a full snapshot adds at most a 64th of its size to each delta.
+pub(crate) const CHAIN_FILES_MAX: usize = 64;
 /// The bytes of the magic and the id, with which plain and packed files begin.
 const ID_BYTES: usize = 36;
 

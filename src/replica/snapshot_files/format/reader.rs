@@ -2,16 +2,16 @@
 //!
 //! A *plain* file holds the snapshot as it is, and a *packed* one holds it compressed. A packed file may be a
 //! *delta* on an older file, its *base*. The files of such a *chain* are its *layers*, newest first. A delta
-//! copies ranges from its base, unless the snapshot has *stubs*, which refer to long values on disk. Such a
-//! delta holds only the changed records, which the reader merges with those of its bases.
+//! either holds the changed records, which the reader merges with those of its bases, or copies ranges from
+//! its base.
 
 use super::layout::{BLOCK_BYTES, Layout, MAGIC, damage};
-use super::{Baseline, ID_BYTES, STUB_CHAIN_FILES_MAX, id_of};
+use super::{CHAIN_FILES_MAX, Chain, ID_BYTES, id_of};
 use crate::snapshot_files::path_of;
 use quorate_core::base::{Digest, Slot};
 use quorate_core::wire::hop::SnapshotId;
 use quorate_runtime::fs::{self, File};
-use quorate_store::snapshot::merge::{Merge, base_of, uses_stubs};
+use quorate_store::snapshot::merge::{DELTA_BYTES, Merge, base_of, uses_stubs};
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Read};
@@ -32,9 +32,10 @@ pub struct Reader {
     form: Form,
     /// The offset of the next sequential read.
     position: u64,
-    /// Merges the layers' records. Set for a delta with stubs.
+    /// Merges the layers' records. Set for a delta of changed records.
     merge: Option<Box<Merge>>,
-    /// The checksum of the snapshot's own file, if it is packed and uses stubs.
+    /// The checksum of the snapshot's own file, if a store that loads it can write a delta on it. That
+    /// needs the buckets in order, which is certain only for a snapshot with stubs (references to long values).
     checksum: Option<Digest>,
 }
 
@@ -107,8 +108,8 @@ impl Reader {
         let (id, bytes, mut parts) = (layout.id, layout.bytes, part(layout.id));
         let mut layers = vec![(file, layout)];
         while let Some((part, layer)) = open_base(path, &layers[layers.len() - 1].1)? {
-            if STUB_CHAIN_FILES_MAX <= layers.len() {
-                return Err(damage(format!("its chain has more than {STUB_CHAIN_FILES_MAX} files")));
+            if CHAIN_FILES_MAX <= layers.len() {
+                return Err(damage(format!("its chain has more than {CHAIN_FILES_MAX} files")));
             }
             parts.push(part);
             layers.push(layer);
@@ -117,7 +118,9 @@ impl Reader {
         let beginning = if 0 < layout.literal_bytes { layout.read_block(file, 0)? } else { Vec::new() };
         let merge = base_of(&beginning).map(|_| Box::new(Merge::new(layers.len())));
         let bytes = if merge.is_some() { layers.iter().map(|(_, layout)| layout.bytes).sum() } else { bytes };
-        let checksum = (merge.is_some() || uses_stubs(&beginning)).then_some(checksum);
+        let preamble =
+            if merge.is_some() { beginning.get(DELTA_BYTES..).unwrap_or_default() } else { &beginning };
+        let checksum = uses_stubs(preamble).then_some(checksum);
         Ok(Reader {
             id,
             bytes,
@@ -129,14 +132,20 @@ impl Reader {
         })
     }
 
-    /// What the next snapshot with stubs needs to be a delta on this one.
-    pub(crate) fn baseline(&self) -> Option<Baseline> {
+    /// The chain that the next snapshot can be a delta on.
+    pub(crate) fn chain_to_extend(&self) -> Option<Chain> {
         let Form::Packed(layers, _) = &self.form else { return None };
-        let lengths = (layers.last()?.1.bytes, layers.iter().map(|(_, layout)| layout.bytes).sum());
-        Baseline::with_stubs(self.id.slot, self.checksum?, lengths, layers.len())
+        let chain = Chain {
+            slot: self.id.slot,
+            checksum: self.checksum?,
+            files: layers.len(),
+            full_bytes: layers.last()?.1.bytes,
+            literal_bytes: layers.iter().map(|(_, layout)| layout.bytes).sum(),
+        };
+        chain.may_grow().then_some(chain)
     }
 
-    /// The exact `size`. For a delta with stubs, this reads all files.
+    /// The exact `size`. For a delta of changed records, this reads all files.
     pub(crate) fn measure(&mut self) -> io::Result<u64> {
         self.read_at(u64::MAX, 1).map(|_| self.size())
     }
@@ -145,7 +154,7 @@ impl Reader {
     pub fn id(&self) -> SnapshotId {
         self.id
     }
-    /// The length of the snapshot as the state machine wrote it. For a delta with stubs, it is an upper bound
+    /// The length of the snapshot as the state machine wrote it. For a delta of changed records, it is an upper bound
     /// until the end has been read.
     pub fn size(&self) -> u64 {
         self.merge.as_ref().and_then(|merge| merge.size()).unwrap_or(self.bytes)

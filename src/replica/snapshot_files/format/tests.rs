@@ -10,25 +10,25 @@ use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin, Prng, hex};
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_resp::{Op, batch};
 use quorate_runtime::io::scratch::Scratch;
-use quorate_store::{HashKey, Options, Store};
+use quorate_store::snapshot::merge::base_of;
+use quorate_store::{HashKey, Options, SnapshotPurpose, Store};
 use std::fs;
 use std::io::{ErrorKind, Read};
 use std::path::PathBuf;
-use std::rc::Rc;
 
 /// A store, and the files of its snapshots.
 struct Bench {
     scratch: Scratch,
     store: Store,
     random: Prng,
-    /// What the encoder remembers of the previous snapshot, to make a delta.
-    baseline: Option<Rc<Baseline>>,
+    /// The files that the next snapshot may be a delta on.
+    chain: Option<Chain>,
 }
 
 impl Bench {
     fn new(name: &str, bucket_bits: u32) -> Bench {
         let store = Store::new(Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits });
-        Bench { scratch: Scratch::new(name), store, random: Prng::from_seed(1), baseline: None }
+        Bench { scratch: Scratch::new(name), store, random: Prng::from_seed(1), chain: None }
     }
     fn run(&mut self, op: Op, words: &[&str]) {
         let (mut body, origin) = (Vec::new(), Origin { node: NodeId(1), lane: 0, boot: 1 });
@@ -55,27 +55,37 @@ impl Bench {
     fn path(&self, slot: Slot) -> PathBuf {
         path_of(self.scratch.path(), GROUP_ONE, slot)
     }
-    /// Writes a snapshot while `changes` writes put its buckets out of order, and checks that it reads back
-    /// bit for bit.
-    fn snapshot(&mut self, changes: usize) -> Reader {
+    /// The bytes of a snapshot during which `changes` writes arrive.
+    fn save(&mut self, purpose: SnapshotPurpose, changes: usize) -> (SnapshotId, Vec<u8>) {
+        self.store.keyspace_mut().set_snapshot_purpose(purpose);
         let id = self.store.begin_snapshot();
-        (0..changes).for_each(|_| self.change_anything());
+        for _ in 0..changes {
+            self.change_anything();
+            self.store.snapshot_step(2000);
+        }
         assert!(self.store.snapshot_step(usize::MAX));
-        let plain = std::iter::from_fn(|| self.store.snapshot_chunk()).collect::<Vec<_>>().concat();
+        let bytes = std::iter::from_fn(|| self.store.snapshot_chunk()).collect::<Vec<_>>().concat();
         self.store.end_snapshot();
-        let (mut encoder, mut file) = (Encoder::new(id, self.baseline.take()), Vec::new());
-        for chunk in plain.chunks(1 + self.random.below(5000) as usize) {
-            encoder.feed(chunk);
+        (id, bytes)
+    }
+    /// Writes a snapshot's file during `changes` writes, and checks that it reads back as the whole state.
+    fn snapshot(&mut self, changes: usize) -> Reader {
+        let (_, whole) = self.save(SnapshotPurpose::Export, 0);
+        let base = self.chain.map(|chain| chain.slot);
+        let (id, written) = self.save(SnapshotPurpose::Incremental { base }, changes);
+        let (mut encoder, mut file) = (Encoder::new(id), Vec::new());
+        for chunk in written.chunks(1 + self.random.below(5000) as usize) {
+            encoder.literal(chunk);
             file.extend(encoder.output());
         }
-        let (end, bytes, baseline) = encoder.finish();
-        self.baseline = baseline.map(Rc::new);
+        let (end, chain) = encoder.finish(base_of(&written).and(self.chain));
+        self.chain = chain.may_grow().then_some(chain);
         fs::write(self.path(id.slot), [file, end].concat()).unwrap();
         let (mut reader, mut read) = (Reader::open(&self.path(id.slot)).unwrap(), Vec::new());
         reader.read_to_end(&mut read).unwrap();
-        assert!(read == plain && (reader.id(), reader.size(), bytes) == (id, bytes, plain.len() as u64));
-        let at = self.random.below(bytes) as usize;
-        assert_eq!(reader.read_at(at as u64, 300).unwrap(), plain[at..plain.len().min(at + 300)]);
+        assert!(read == whole && (reader.id(), reader.size()) == (id, whole.len() as u64));
+        let at = self.random.below(reader.size()) as usize;
+        assert_eq!(reader.read_at(at as u64, 300).unwrap(), whole[at..whole.len().min(at + 300)]);
         reader
     }
 }
@@ -101,7 +111,7 @@ fn a_change_of_one_key_in_a_hundred_writes_little_even_with_many_keys_in_a_bucke
 #[test]
 fn chains_read_back_exactly_and_end_at_their_limits() {
     let mut bench = Bench::new("stored-chains", 5);
-    (0..3000).for_each(|_| bench.change_anything());
+    (0..3000).for_each(|key| bench.set(key));
     let files_after = |bench: &mut Bench, changes| {
         bench.set(0);
         (0..changes).for_each(|_| bench.change_anything());
@@ -109,9 +119,10 @@ fn chains_read_back_exactly_and_end_at_their_limits() {
     };
     let lengths: Vec<usize> = (0..CHAIN_FILES_MAX + 2).map(|_| files_after(&mut bench, 2)).collect();
     assert_eq!(lengths, (1..=CHAIN_FILES_MAX).chain(1..=2).collect::<Vec<_>>());
-    assert_eq!(files_after(&mut bench, 3000), 1, "most has changed");
+    (0..6000).for_each(|key| bench.set(key));
+    assert_eq!([(); 2].map(|()| files_after(&mut bench, 0)), [3, 1], "the deltas have outgrown their base");
     bench.run(Op::Flushall, &[]);
-    assert_eq!(files_after(&mut bench, 0), 1, "the state has shrunk");
+    assert_eq!(files_after(&mut bench, 0), 1, "a flush ends the chain");
 }
 
 #[test]
@@ -150,37 +161,36 @@ fn a_sweep_keeps_the_bases_of_the_snapshots_that_it_keeps() {
         (0..keys).for_each(|key| bench.set(key));
         bench.snapshot(0);
     }
-    assert_eq!(sweep(bench.scratch.path(), GROUP_ONE, Some(Slot(2003))).unwrap(), 2);
+    assert_eq!(sweep(bench.scratch.path(), GROUP_ONE, Some(Slot(2003))).unwrap(), 3);
     let slots: Vec<u64> =
         survey(bench.scratch.path(), GROUP_ONE).unwrap().iter().map(|file| file.slot.0).collect();
-    assert_eq!(slots, [2003, 2002, 2001]);
+    assert_eq!(slots, [2003, 2002]);
 }
 
-/// The snapshot of another kind of state machine is opaque, so no delta can be made from it.
 #[test]
-fn the_snapshot_of_another_machine_is_compressed_and_is_no_base() {
-    let (scratch, id) =
-        (Scratch::new("stored-opaque"), SnapshotId { slot: Slot(3), ..SnapshotId::default() });
-    let (plain, mut encoder) = (b"QUOMACH1 of any length".repeat(10_000), Encoder::new(id, None));
-    encoder.feed(&plain);
-    let (file, _, baseline) = encoder.finish();
-    assert!(baseline.is_none() && file.len() < plain.len() / 10);
-    fs::write(scratch.path().join("file"), file).unwrap();
-    assert_eq!(read(&scratch.path().join("file")).unwrap(), plain);
+fn a_snapshot_without_stubs_is_no_base_after_a_start() {
+    let mut bench = Bench::new("stored-start", 5);
+    (0..1000).for_each(|key| bench.set(key));
+    assert!(bench.snapshot(0).chain_to_extend().is_none() && bench.chain.is_some());
+    bench.set(1);
+    assert!(bench.snapshot(0).chain_to_extend().is_none());
 }
 
-/// The fixture has two files, a line each: a full snapshot of slot 70, and a delta of slot 71.
+/// Each fixture has two files, a line each: a full snapshot of slot 70, and a delta of slot 71. The first
+/// delta copies ranges, and the second has changed records.
 #[test]
-fn the_stored_chain_is_read() {
+fn the_stored_chains_are_read() {
     let mut bench = Bench::new("stored-fixture", 2);
     let value = "v".repeat(1000);
     (0..70).for_each(|key| bench.run(Op::Set, &[&key.to_string(), &value]));
     bench.snapshot(0);
     bench.run(Op::Del, &["7"]);
     let expected = read(&bench.snapshot(0).parts()[0].path).unwrap();
-    for (slot, line) in (70..).zip(include_str!("chain.hex").lines()) {
-        fs::write(bench.path(Slot(slot)), hex::from_hex(line).unwrap()).unwrap();
+    for fixture in [include_str!("chain.hex"), include_str!("chain_of_records.hex")] {
+        for (slot, line) in (70..).zip(fixture.lines()) {
+            fs::write(bench.path(Slot(slot)), hex::from_hex(line).unwrap()).unwrap();
+        }
+        assert_eq!(Reader::open(&bench.path(Slot(71))).unwrap().parts().len(), 2);
+        assert_eq!(read(&bench.path(Slot(71))).unwrap(), expected);
     }
-    assert_eq!(Reader::open(&bench.path(Slot(71))).unwrap().parts().len(), 2);
-    assert_eq!(read(&bench.path(Slot(71))).unwrap(), expected);
 }

@@ -136,7 +136,8 @@ impl Host {
 
     /// Takes a checkpoint, and calls `between` between its steps. Returns the length of its file.
     fn take_snapshot(&mut self, mut between: impl FnMut(&mut Host)) -> usize {
-        keyspace(&mut self.store).set_snapshot_purpose(SnapshotPurpose::Incremental);
+        let base = (!self.chain.is_empty()).then_some(self.id.slot);
+        keyspace(&mut self.store).set_snapshot_purpose(SnapshotPurpose::Incremental { base });
         let id = self.store.begin_snapshot();
         while !self.store.snapshot_step(300) {
             between(self);
@@ -150,7 +151,6 @@ impl Host {
         }
         self.chain.insert(0, file);
         self.id = id;
-        self.values.set_base(GROUP_ONE, Some(id.slot));
         self.values.set_oldest(GROUP_ONE, id.slot);
         self.settle();
         self.chain[0].len()
