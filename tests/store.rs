@@ -295,7 +295,7 @@ fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
         Op::Randomkey | Op::Dbsize | Op::Flushall | Op::Flushdb | Op::Watch | Op::Exec | Op::Once => false,
         Op::Incrbyfloat | Op::Hincrbyfloat => HAS_80_BIT_FLOATS,
         // The commands of feature level 3 (`GROUPS`) and later have tests of their own.
-        op => **op < Op::Once && op.level() < quorate_core::base::level::GROUPS,
+        op => **op < Op::Once && op.level() < quorate_core::base::level::V3,
     };
     let ops: Vec<_> = Op::ALL.iter().filter(is_compared).collect();
     let op = *ops[prng.below(ops.len() as u64) as usize];

@@ -362,7 +362,7 @@ pub fn check_genesis(default: &Class, definitions: &[Definition]) -> Result<(), 
             && default.partitions == 1
             && catalog.is_owner(default);
         let mut checked = definition.clone();
-        if (is_next_set || is_default) && level::METERING <= default.level {
+        if (is_next_set || is_default) && level::V4 <= default.level {
             (checked.name, checked.prefix) = ("z".repeat(NAME_BYTES_MAX), "\0".repeat(NAME_BYTES_MAX));
         }
         check(&catalog, &checked, &cluster).map_err(|error| (index, error))?;
@@ -525,7 +525,7 @@ impl Change {
     /// Confines the class to `nodes`, the result of [`Request::named_nodes`], even if the class exists
     /// already. Below feature level 6 that is not recorded.
     pub fn with_named_nodes(self, nodes: Option<NodeSet>) -> Change {
-        Change { named_nodes: nodes.filter(|_| level::ATOMICITY <= self.cluster.level), ..self }
+        Change { named_nodes: nodes.filter(|_| level::V6 <= self.cluster.level), ..self }
     }
 
     /// Allows dropping a class whose unreachable members may go on serving.
@@ -567,7 +567,7 @@ impl Change {
     /// Whether this change records a [`Handover`], for which the groups must be asked even if a preparation
     /// has nothing else to do.
     pub fn needs_horizon(&self) -> bool {
-        level::ATOMICITY <= self.cluster.level
+        level::V6 <= self.cluster.level
     }
     /// Records a lower bound for the horizon of the class's [`Handover`].
     pub fn note_horizon(&mut self, horizon: Stamp) {

@@ -113,7 +113,7 @@ mod tests {
         assert!(
             tenants().all(|(key, horizon)| horizon <= catalog.handover_of(key.as_bytes()).unwrap().horizon)
         );
-        assert_eq!((catalog.handover_of(b"other"), catalog.level_needed()), (None, level::ATOMICITY));
+        assert_eq!((catalog.handover_of(b"other"), catalog.level_needed()), (None, level::V6));
     }
 
     /// The bytes are in stored catalogs. Never change them.

@@ -338,19 +338,19 @@ impl Catalog {
                 .sections
                 .backup
                 .as_ref()
-                .is_some_and(|plan| sections::backup_bytes_max(level::CAPACITY) < plan.len())
+                .is_some_and(|plan| sections::backup_bytes_max(level::V5) < plan.len())
         {
-            level::ATOMICITY
+            level::V6
         } else if self.sections.backup.is_some() {
-            level::CAPACITY
+            level::V5
         } else if moves_by_era
             || self.classes.iter().any(has_client)
             || self.owners().count() < self.classes.len()
             || self.sections != Default::default()
         {
-            level::METERING
+            level::V4
         } else {
-            level::GROUPS
+            level::V3
         }
     }
 

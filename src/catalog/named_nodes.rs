@@ -34,7 +34,7 @@ impl Catalog {
 
     /// Whether the class predates the recording of named nodes, so that it may have some without a record.
     pub fn may_have_named_nodes(&self, set: &Class) -> bool {
-        set.level < level::ATOMICITY && !set.prefix.is_empty() && !self.is_spread(set)
+        set.level < level::V6 && !set.prefix.is_empty() && !self.is_spread(set)
     }
 
     /// Infers whether such an old class had named nodes. It began on all voters unless its nodes were named
@@ -129,7 +129,7 @@ mod tests {
     }
 
     fn after(mut catalog: Catalog, request: Request) -> Catalog {
-        let cluster = Cluster { level: level::ATOMICITY, ..Cluster::of(catalog.default_class()) };
+        let cluster = Cluster { level: level::V6, ..Cluster::of(catalog.default_class()) };
         let named = request.named_nodes();
         let mut change = Change::new(request, cluster).unwrap().with_named_nodes(named);
         while change.prepare(&catalog).unwrap().is_some() {
@@ -146,15 +146,15 @@ mod tests {
 
     #[test]
     fn a_class_keeps_its_named_nodes_until_it_is_dropped() {
-        let created = after(genesis(level::ATOMICITY, &[]), Request::Create(on("a", Some(ALL))));
-        assert_eq!((named(&created, "a"), created.level_needed()), (Some(ALL), level::ATOMICITY));
+        let created = after(genesis(level::V6, &[]), Request::Create(on("a", Some(ALL))));
+        assert_eq!((named(&created, "a"), created.level_needed()), (Some(ALL), level::V6));
         let dropped = after(created, Request::Drop("a".into()));
         assert_eq!(named(&after(dropped, Request::Create(on("a", None))), "a"), None);
     }
 
     #[test]
     fn an_old_class_has_named_nodes_if_it_left_one_out_or_its_creation_is_repeated() {
-        let old = genesis(level::CAPACITY, &[on("few", Some(NodeSet(0b110))), on("all", Some(ALL))]);
+        let old = genesis(level::V5, &[on("few", Some(NodeSet(0b110))), on("all", Some(ALL))]);
         assert_eq!([named(&old, "few"), named(&old, "all")], [Some(NodeSet(0b110)), None]);
         let repeated = after(old, Request::Create(on("all", Some(ALL))));
         assert_eq!((repeated.version, named(&repeated, "all")), (1, Some(ALL)));

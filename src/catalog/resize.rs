@@ -228,7 +228,7 @@ impl Catalog {
             Some(Resize { phase: Phase::Copying, from: self.whole(old).ids(), to: new.ids(), restore });
         // The old class's named nodes may only be inferred from its low feature level. That inference
         // fails for the new class, so record them.
-        if let Some(named) = self.named_nodes(old).filter(|_| quorate_core::base::level::ATOMICITY <= level) {
+        if let Some(named) = self.named_nodes(old).filter(|_| quorate_core::base::level::V6 <= level) {
             next.name_nodes(&old.name, named);
         }
         // A class has no field for its eviction policy, so its quota entry is copied.

@@ -74,10 +74,10 @@ impl Catalog {
         (nodes, up): (&Membership, NodeSet),
         level: u64,
     ) -> Result<Catalog, String> {
-        if level < level::ATOMICITY {
+        if level < level::V6 {
             return Err(format!(
                 "replacing a class needs feature level {}, but the cluster is at level {level}; upgrade every node, or restore with --prefix",
-                level::ATOMICITY
+                level::V6
             ));
         }
         let mut next = self.add_successor(old, self.size_of(old), nodes, level, Some(restore))?;
@@ -129,7 +129,7 @@ mod tests {
     /// Never regenerate the fixture: it checks that stored catalogs stay readable.
     #[test]
     fn a_stored_frozen_restore_yields_its_signed_switch() {
-        let default = Class::new_default(ProtocolKind::Raft, 1, NodeSet(0b1110), level::ATOMICITY);
+        let default = Class::new_default(ProtocolKind::Raft, 1, NodeSet(0b1110), level::V6);
         let class = Definition::new("a", ProtocolKind::Eventual, "a:");
         let genesis = Catalog::genesis(Default::default(), default, &[class]);
         let restore = Restore { sources: 3, key: VerifyingKey([7; 32]), switch_signature: None };
@@ -137,9 +137,9 @@ mod tests {
         let begin = |level| {
             genesis.begin_restore(&genesis.classes[1], restore.clone(), (&nodes, NodeSet(0b110)), level)
         };
-        assert!(begin(level::CAPACITY).unwrap_err().contains("needs feature level 6"));
-        let copying = begin(level::ATOMICITY).unwrap();
-        assert_eq!((copying.switch_of_restore(), copying.level_needed()), (None, level::ATOMICITY));
+        assert!(begin(level::V5).unwrap_err().contains("needs feature level 6"));
+        let copying = begin(level::V6).unwrap();
+        assert_eq!((copying.switch_of_restore(), copying.level_needed()), (None, level::V6));
 
         let mut frozen = copying.with_phase(Some(Phase::Frozen));
         let mut switched = frozen.switch_of_restore().unwrap();

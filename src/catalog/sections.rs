@@ -40,7 +40,7 @@ const BACKUP_BYTES_MAX: usize = 16 << 10;
 
 /// The longest plan of a continuous backup that all nodes at this feature level can read.
 pub fn backup_bytes_max(level: u64) -> usize {
-    if level < level::ATOMICITY { 2048 } else { BACKUP_BYTES_MAX }
+    if level < level::V6 { 2048 } else { BACKUP_BYTES_MAX }
 }
 
 /// The optional parts of a catalog.

@@ -439,7 +439,7 @@ impl NodeReport {
     /// has no native clients.
     fn within(&self, group: &Listed) -> NodeReport {
         let with_role = |member: &Value| {
-            let position = member["position"].as_u64().or(member["id"].as_u64())? as u8;
+            let position = member["position"].as_u64()? as u8;
             let (is_learner, is_witness) =
                 (group.learners.contains(&position), group.witnesses.contains(&position));
             let mut member = member.clone();

@@ -74,7 +74,7 @@ impl Settings {
     #[must_use]
     pub fn of_class(mut self, protocol: ProtocolKind, level: u64) -> Settings {
         let usual = match protocol {
-            _ if level < quorate_core::base::level::CAPACITY => return self,
+            _ if level < quorate_core::base::level::V5 => return self,
             ProtocolKind::HoneyBadger => super::honeybadger::usual_sizes(&self),
             ProtocolKind::Pbft => pbft::Sizes::doubled(),
             _ => pbft::Sizes::usual(),

@@ -94,7 +94,7 @@ impl KeyValue {
         match op {
             // The command's size limit does not bound the value, because a number such as 1e15 grows when it
             // is encoded.
-            _ if level < level::METERING && value.is_some_and(|value| VALUE_BYTES_MAX < value.len()) => {
+            _ if level < level::V4 && value.is_some_and(|value| VALUE_BYTES_MAX < value.len()) => {
                 Some(br#"{"error":"the encoded value is above 2 MiB; split it"}"#)
             }
             Operation::Get => records.get(Table::Keys, key),

@@ -239,7 +239,7 @@ impl Embedded {
         context: &Context,
         replies: Option<&mut Replies>,
     ) -> Result<(), &'static str> {
-        if context.level < level::METERING {
+        if context.level < level::V4 {
             return Err("models and commands above 1 MiB need feature level 4; upgrade every member");
         }
         // Finish any capture first, because these commands change the records, which must still be those of

@@ -262,7 +262,7 @@ impl<'a> Frame<'a> {
     /// same group may not know it.
     #[inline]
     pub fn command_at(&self, level: u64) -> Option<Command<'a>> {
-        let flags = if level < level::GROUPS { self.flags & !FLAG_WIDE } else { self.flags };
+        let flags = if level < level::V3 { self.flags & !FLAG_WIDE } else { self.flags };
         Frame { flags, ..*self }.command().filter(|command| command.op.level() <= level)
     }
 }

@@ -24,7 +24,7 @@ pub fn flags(database: u8) -> u8 {
 /// The database of a command with these flags.
 #[inline]
 pub fn of_flags(flags: u8, level: u64) -> u8 {
-    if level < quorate_core::base::level::METERING { 0 } else { flags >> FLAGS_DATABASE.trailing_zeros() }
+    if level < quorate_core::base::level::V4 { 0 } else { flags >> FLAGS_DATABASE.trailing_zeros() }
 }
 
 /// `None` if there is no such database.

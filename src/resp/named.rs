@@ -104,7 +104,7 @@ impl<'a> Name<'a> {
 
     /// The quota field, if it is extended and the feature level understands that.
     fn extension(&self, level: u64) -> Option<u64> {
-        (level::ATOMICITY <= level && self.quota >> 62 == EXTENDED >> 62).then_some(self.quota)
+        (level::V6 <= level && self.quota >> 62 == EXTENDED >> 62).then_some(self.quota)
     }
     pub fn owner(&self, level: u64) -> Owner {
         self.extension(level).map_or(Owner::NONE, |bits| Owner((bits >> QUOTA_BITS) as u32 & OWNER_MAX))

@@ -68,7 +68,7 @@ pub(crate) fn lists(names: &str, name: &[u8]) -> bool {
 
 /// The error for a command that is not available at this feature level, if Redis has it.
 pub fn refusal(name: &[u8], level: u64) -> Option<String> {
-    let later = ABSENT.iter().filter(|_| level::METERING <= level);
+    let later = ABSENT.iter().filter(|_| level::V4 <= level);
     let (advice, _) = later.chain(&ABSENT_AT_LEVEL_3).find(|(_, names)| lists(names, name))?;
     let (name, colon) = (name.escape_ascii(), if advice.is_empty() { "" } else { ": " });
     Some(format!("ERR unknown command '{name}', this server does not support it{colon}{advice}"))

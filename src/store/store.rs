@@ -1,7 +1,8 @@
 //! [`Store`]: an [`Applier`] with the Redis [`Keyspace`] as its state machine. Every method delegates to one of the two.
 
 use super::keyspace::Keyspace;
-use crate::commands::types::crdt::{self, Replica};
+use crate::commands::state::crdt::Replica;
+use crate::commands::types::crdt::{self};
 use crate::error::Damage;
 use crate::options::Options;
 #[cfg(test)]

@@ -100,7 +100,7 @@ fn a_node_with_a_wrong_key_is_not_let_in() {
     let child = cluster.spawn_node(3);
     cluster.nodes[2] = Some(child);
     await_true(
-        || [1, 2, 3].iter().any(|n| cluster.stderr(*n).contains("key")),
+        || [1, 2, 3].iter().any(|n| cluster.stderr(*n).contains("presented a key")),
         || format!("somebody says that the key is wrong: {} / {}", cluster.stderr(1), cluster.stderr(3)),
     );
     assert!((1..=2).contains(&cluster.await_leader()), "the others go on without it");
@@ -134,7 +134,7 @@ fn a_node_of_another_cluster_is_not_let_in() {
         .spawn()
         .expect("quorate runs");
     await_true(
-        || [1, 2, 3].iter().any(|n| cluster.stderr(*n).contains("cluster")),
+        || [1, 2, 3].iter().any(|n| cluster.stderr(*n).contains("belongs to cluster")),
         || format!("somebody names the foreign cluster: {} / {}", cluster.stderr(1), cluster.stderr(3)),
     );
     let _ = child.kill();

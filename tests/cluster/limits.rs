@@ -192,7 +192,7 @@ fn the_user_signals_are_logged_and_do_not_stop_a_node() {
 #[test]
 fn receive_bundles_can_be_turned_off() {
     if quorate_runtime::io::backend::is_epoll() {
-        return eprintln!("left out: this tests a setting of io_uring");
+        return crate::skip("this tests a setting of io_uring");
     }
     let cluster = Cluster::init("no-bundles", 1);
     cluster.set(1, "io", "receive_bundles", false);
@@ -207,7 +207,7 @@ fn receive_bundles_can_be_turned_off() {
 #[test]
 fn a_node_serves_with_the_optional_io_uring_features_or_says_which_it_lacks() {
     if quorate_runtime::io::backend::is_epoll() {
-        return eprintln!("left out: this tests a setting of io_uring");
+        return crate::skip("this tests a setting of io_uring");
     }
     let cluster = Cluster::init("accelerated", 1);
     cluster.set(1, "io", "sqpoll", true);

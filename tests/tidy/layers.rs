@@ -13,17 +13,6 @@ const UNLAYERED: &[&str] = &["catalog", "consensus", "engine"];
 /// Modules whose submodules have rows of their own.
 const LAYERED_FOLDERS: &[&str] = &["store/commands"];
 
-/// The upward imports that remain, each as a file and the path that it names. The list must not grow.
-const EXCEPTIONS: &[(&str, &str)] = &[
-    // `State` owns the data that these modules keep beside the records.
-    ("src/store/commands/state/mod.rs", "super::resize::source::Source"),
-    ("src/store/commands/state/mod.rs", "super::search::Search"),
-    ("src/store/commands/state/mod.rs", "super::types::crdt::Replica"),
-    ("src/store/commands/state/mod.rs", "super::types::model::Progress"),
-    // A resize follows each edit of a collection that it is copying.
-    ("src/store/commands/types/collection/editor.rs", "crate::commands::resize::source::note_edit"),
-];
-
 /// For each module, the modules that it imports.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
@@ -49,9 +38,6 @@ fn imports(files: &[File], package: &str) -> Imports {
         let to_root = "super::".repeat(own.len());
         let used = imports.entry(own[0].into()).or_default();
         for path in file.paths() {
-            if EXCEPTIONS.contains(&(file.path.as_str(), path.as_str())) {
-                continue;
-            }
             let Some(path) = path.strip_prefix(&absolute).or(path.strip_prefix(&to_root)) else { continue };
             let name = first(path);
             let export = exported.iter().find(|export| export.ends_with(&format!("::{name}")));
@@ -124,11 +110,6 @@ fn no_import_runs_upward_within_a_layered_folder() {
     let files = tree();
     let wrong: Vec<_> = LAYERED_FOLDERS.iter().flat_map(|folder| violations(&files, folder)).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    for (name, path) in EXCEPTIONS {
-        let is_needed =
-            files.iter().any(|file| file.path == *name && file.paths().iter().any(|it| it == path));
-        assert!(is_needed, "{name} no longer names {path}; remove the exception");
-    }
 }
 
 #[test]

@@ -7,9 +7,9 @@
 use super::source::File;
 use super::{hold, tells_apart};
 
-/// The constants of the levels 1 to 5, which may not be named. `CAPACITY` (5) is among them, because a
-/// comparison with it asks whether a level is below the minimum. `ATOMICITY` (6) is allowed.
-const OLD_LEVELS: &[&str] = &["FIRST", "TRANSACTIONS", "GROUPS", "METERING", "CAPACITY"];
+/// The constants of the levels 1 to 5, which may not be named. `V5` is among them, because a
+/// comparison with it asks whether a level is below the minimum. `V6` is allowed.
+const OLD_LEVELS: &[&str] = &["V1", "V2", "V3", "V4", "V5"];
 
 /// The beginnings of the paths that may name them.
 const HOMES: &[&str] = &[
@@ -42,13 +42,8 @@ fn old_levels_stay_in_decoding_and_replay(file: &File) -> Vec<String> {
 
 #[test]
 fn only_decoding_and_replay_name_old_feature_levels() {
-    for bad in ["if level < level::METERING {}", "use quorate_core::base::level::{GROUPS, NEWEST};"] {
-        tells_apart(
-            old_levels_stay_in_decoding_and_replay,
-            "src/front/x.rs",
-            bad,
-            "if level < level::ATOMICITY {}",
-        );
+    for bad in ["if level < level::V4 {}", "use quorate_core::base::level::{V3, NEWEST};"] {
+        tells_apart(old_levels_stay_in_decoding_and_replay, "src/front/x.rs", bad, "if level < level::V6 {}");
     }
     hold(old_levels_stay_in_decoding_and_replay);
 }

@@ -3,7 +3,7 @@
 //! `Move::begin` gives each affected class a *target* membership (`goal`), and `end_moves` makes the targets
 //! current. A class's *hosts* are the nodes that hold its replicas, and its *placement* has its hosts,
 //! members and target. An *era* is a period between two restarts of a class's groups with a new protocol,
-//! keys or members. `level::GROUPS` is feature level 3, and `level::METERING` is 4.
+//! keys or members. `level::V3` is feature level 3, and `level::V4` is 4.
 
 use super::*;
 use crate::Definition;
@@ -30,7 +30,7 @@ fn definition(name: &str, protocol: &str, nodes: Option<&[u8]>) -> Definition {
 }
 fn cluster() -> Cluster {
     let (nodes, keys) = (set(&[1, 2, 3, 4, 5]), (1..=5).map(key).collect());
-    Cluster { nodes, keys, operator: Some(key(99).1), level: level::GROUPS, memory_max: None }
+    Cluster { nodes, keys, operator: Some(key(99).1), level: level::V3, memory_max: None }
 }
 
 /// Five nodes. `default` has two partitions, `chat` runs on nodes 2 and 3, and `rules` on nodes 1 to 4.
@@ -314,7 +314,7 @@ fn a_hierarchical_class_moves_in_one_era_and_keeps_the_old_layout_until_that_has
     let begun = replace.begin(&before).unwrap();
     let class = &begun.classes[1];
     assert_eq!((class.switch_deciders().members, class.members), (set(&[1, 2, 3, 4]), set(&[1, 3, 4, 5])));
-    assert_eq!((begun.regions.nodes("r2"), begun.level_needed()), (set(&[2, 5]), level::METERING));
+    assert_eq!((begun.regions.nodes("r2"), begun.level_needed()), (set(&[2, 5]), level::V4));
     assert_eq!(
         (&replace.begin(&begun).unwrap().classes, replace.waits_for(&begun)),
         (&begun.classes, Ok(vec![]))

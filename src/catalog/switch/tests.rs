@@ -2,7 +2,7 @@
 //!
 //! An *era* is the period in which a class runs one protocol with one set of keys. Its messages and records
 //! carry the group's id with a *tag* in the top byte. A `Move` is a change of members or keys.
-//! `level::GROUPS` is feature level 3, and `level::METERING` is 4.
+//! `level::V3` is feature level 3, and `level::V4` is 4.
 
 use super::*;
 use crate::Definition;
@@ -12,7 +12,7 @@ use quorate_core::base::{NodeId, level};
 use quorate_core::crypto::SigningKey;
 
 fn catalog() -> Catalog {
-    let default = Class::new_default(ProtocolKind::Raft, 1, (1..=3).map(NodeId).collect(), level::GROUPS);
+    let default = Class::new_default(ProtocolKind::Raft, 1, (1..=3).map(NodeId).collect(), level::V3);
     let class = Definition { partitions: 2, ..Definition::new("x", ProtocolKind::Raft, "x:") };
     Catalog::genesis(Default::default(), default, &[class])
 }
@@ -62,7 +62,7 @@ fn a_class_with_fixed_members_gets_a_new_key_in_an_era_of_its_own() {
     let (protocol, operator) = (ProtocolKind::Hierarchical, Some(key(20)));
     before.classes[1] = Class { protocol, members, faulty: 1, keys, operator, ..before.classes[1].clone() };
     let rekey = |byte| Move { key: Some((NodeId(2), key(byte))), nodes: members, ..Move::default() };
-    assert_eq!(rekey(9).begin(&before).unwrap().level_needed(), level::METERING);
+    assert_eq!(rekey(9).begin(&before).unwrap().level_needed(), level::V4);
     assert!(matches!(rekey(3).begin_era(&before), Err(MoveError::Key { .. })), "node 3 has that key");
 
     let begun = rekey(9).begin_era(&before).unwrap().unwrap();

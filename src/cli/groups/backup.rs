@@ -213,7 +213,7 @@ fn start(args: &StartArgs, target: &Target<'_>, token: Token, output: Output) ->
         .map_err(|_| Failure::usage("--credentials-file is not UTF-8; rename it"))?;
     let (bytes, limit) = (text.len(), backup_bytes_max(survey.cluster.level));
     if limit < bytes {
-        let cure = match bytes <= backup_bytes_max(level::ATOMICITY) {
+        let cure = match bytes <= backup_bytes_max(level::V6) {
             true => "upgrade all nodes first, or name fewer keys and no post-quantum one",
             false => "name fewer keys",
         };

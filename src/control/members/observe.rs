@@ -109,7 +109,7 @@ impl Control<'_> {
     }
 
     /// Reads the catalog from the nodes. Returns `None` if a Byzantine-tolerant group 1 is the only group and
-    /// provides no catalog, as with nodes of release 0.1.0.
+    /// cannot provide the catalog.
     async fn read_catalog(
         &self,
         remote: &Remote<'_>,

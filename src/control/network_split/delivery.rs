@@ -128,7 +128,7 @@ async fn follow(access: &GroupAccess, batch: &Batch) -> Vec<Outcome> {
     let class = class_of(&routes.router, &batch.writes[0].1);
     // In these cases the class cannot have the origin's records, so the writes fail here. Any other group
     // that lacks the records reports that itself.
-    if class.level < level::ATOMICITY
+    if class.level < level::V6
         || class.first_group < batch.origin()
         || class.protocol.capabilities().is_eventual()
     {

@@ -100,7 +100,7 @@ pub async fn record(context: Rc<Context>) {
         }
         if must_inherit
             && !before.membership.retired.is_empty()
-            && level::ATOMICITY <= context.status.facts().feature_level
+            && level::V6 <= context.status.facts().feature_level
             && let Some(records) = inherited(directory, &before.membership).await
         {
             must_inherit = !add(directory, records).await;

@@ -66,7 +66,7 @@ pub(super) async fn send(context: &Context, directory: &Directory, mut handover_
 /// `POST /members/eventual-writes`.
 pub async fn receive(context: &Context, request: &Request) -> Result<Response, Response> {
     let refuse = |status, why: &str| Response::text(status, format!("{why}\n"));
-    let access = context.probe.groups().filter(|_| level::ATOMICITY <= context.status.facts().feature_level);
+    let access = context.probe.groups().filter(|_| level::V6 <= context.status.facts().feature_level);
     let directory =
         &access.ok_or_else(|| refuse(409, "this needs feature level 6; upgrade all nodes"))?.directory;
     let mut packet = &request.body[..];

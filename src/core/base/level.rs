@@ -1,22 +1,22 @@
 //! Feature levels: which commands and formats a group may use. The level is replicated state and only rises (`machine::level`).
 
 /// The level of release 0.1.0.
-pub const FIRST: u64 = 1;
+pub const V1: u64 = 1;
 /// Adds transactions and more string, hash and key commands. An unknown command gives an error and no longer ends its batch.
-pub const TRANSACTIONS: u64 = 2;
+pub const V2: u64 = 2;
 /// Adds the catalog of groups, quiescence, rewritten log segments and wide node ids.
-pub const GROUPS: u64 = 3;
+pub const V3: u64 = 3;
 /// Meters the work and memory of every command, and corrects what some scripts, JSON paths and searches do.
-pub const METERING: u64 = 4;
+pub const V4: u64 = 4;
 /// Adds the expiry of hash fields, and accepts the search and JSON syntax of level 3 again.
-pub const CAPACITY: u64 = 5;
+pub const V5: u64 = 5;
 /// Undoes a transaction or script that a limit stops, and corrects what some commands answer or refuse.
-pub const ATOMICITY: u64 = 6;
+pub const V6: u64 = 6;
 /// The highest level that this build supports.
-pub const NEWEST: u64 = ATOMICITY;
+pub const NEWEST: u64 = V6;
 /// The level of release 0.3.0, which every peer and native client must support. A group below it replays its log, elects a leader and votes
 /// for a higher level, but takes no requests. So only decoding and replay need to know the older levels.
-pub const MINIMUM: u64 = CAPACITY;
+pub const MINIMUM: u64 = V5;
 
 /// Whether a group at `level` takes requests. A store that has not published its level yet shows 0.
 #[inline]

@@ -217,7 +217,7 @@ impl<M: StateMachine> Applier<M> {
         if entry.origin.lane == era::LANE && self.group != GROUP_ONE {
             self.count_era_votes();
         }
-        if (members_changed || entry.origin.lane == quota::LANE) && level::METERING <= self.level {
+        if (members_changed || entry.origin.lane == quota::LANE) && level::V4 <= self.level {
             self.count_quota_votes();
         }
         if members_changed || entry.origin.lane == memory_alarm::LANE {
@@ -279,7 +279,7 @@ impl<M: StateMachine> Applier<M> {
         self.finish_work();
         self.applied = base;
         self.term = term;
-        if level::METERING <= self.level {
+        if level::V4 <= self.level {
             self.sessions.forget_without_key(&membership);
         }
         *self.sessions.members_mut() = Members::at(base, membership);
@@ -310,7 +310,7 @@ impl<M: StateMachine> Applier<M> {
             return admission;
         }
         if let Some(marker) = Marker::of(entry.origin, entry.sequence)
-            && level::CAPACITY <= self.level
+            && level::V5 <= self.level
         {
             if marker == Marker::Purge {
                 // Purge first: if that fails, the caller can undo the machine's changes, but it could not
@@ -324,7 +324,7 @@ impl<M: StateMachine> Applier<M> {
             self.machine.set_eviction(quota.eviction);
         }
         if let Some(is_full) = self.is_full() {
-            self.machine.set_full(is_full && level::CAPACITY <= self.level);
+            self.machine.set_full(is_full && level::V5 <= self.level);
         }
         let context = Context {
             slot: entry.slot,

@@ -97,7 +97,7 @@ impl<M: SimpleMachine> StateMachine for Buffered<M> {
 
     fn apply(&mut self, batch: &[u8], context: &Context, replies: Option<&mut Replies>) {
         if context.origin.lane == level::LANE
-            || (context.origin.lane == super::quota::LANE && crate::base::level::METERING <= context.level)
+            || (context.origin.lane == super::quota::LANE && crate::base::level::V4 <= context.level)
         {
             return;
         }

@@ -218,7 +218,7 @@ impl Packet {
 impl Hello {
     /// The highest feature level that the sender supports.
     pub fn level(&self) -> u64 {
-        (self.capabilities >> CAPABILITY_LEVEL_SHIFT & 0xff).max(crate::base::level::FIRST)
+        (self.capabilities >> CAPABILITY_LEVEL_SHIFT & 0xff).max(crate::base::level::V1)
     }
     /// The sender's shard, which links only to the same shard of another node.
     pub fn shard(&self) -> u8 {

@@ -188,8 +188,7 @@ impl<'j> Tries<'j> {
         let (priority, timeout_ms, is_barrier) =
             (self.priority, timeout.as_millis() as u32, request.is_barrier);
         let (routes, count) = (transaction.runtime.routes(), request.shares.len());
-        let has_balance =
-            |group| routes.groups.get(group).is_some_and(|it| level::ATOMICITY <= it.level.get());
+        let has_balance = |group| routes.groups.get(group).is_some_and(|it| level::V6 <= it.level.get());
         let is_counted = request.may_write() && transaction.groups.iter().all(has_balance);
         let amounts = if is_counted { balance::amounts(&transaction.id, count) } else { vec![0; count] };
         let encode = |((group, Share { commands, locks, .. }), amount): ((&GroupId, &Share), u64)| {

@@ -57,7 +57,7 @@ async fn run_program(job: &Job, class: &Class, (program, command): (&[u8], &Comm
     let mut shares = Atomic::of(class, command).shares;
     shares.values_mut().for_each(|share| share.commands = Vec::new());
     let routes = job.runtime.routes();
-    let can_undo = |group| routes.groups.get(group).is_some_and(|it| level::ATOMICITY <= it.level.get());
+    let can_undo = |group| routes.groups.get(group).is_some_and(|it| level::V6 <= it.level.get());
     let program = &program::encode(program, !command.op.is_read() && shares.keys().all(can_undo));
     let (request, mut tries) = (Request { shares, program, is_barrier: false }, Tries::new(job));
     loop {

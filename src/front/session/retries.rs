@@ -123,16 +123,15 @@ impl SessionContext {
     pub(super) fn address<'a>(&self, name: Name<'a>, handle: Handle, owner: Owner) -> Name<'a> {
         let view = &self.groups[handle].view;
         let name = Name { quota: view.memory_max, ..name };
-        if level::ATOMICITY <= view.level.get() { name.owned_by(owner) } else { name }
+        if level::V6 <= view.level.get() { name.owned_by(owner) } else { name }
     }
 
     /// Whether the group's feature level supports probes. A native client does not learn that level, so it
     /// requires a class in the catalog that has reached it.
     fn can_probe(&self, handle: Handle) -> bool {
         let catalog = self.groups.routes().map(|routes| routes.router.catalog());
-        let is_proved =
-            || catalog.is_some_and(|it| it.classes.iter().any(|class| level::ATOMICITY <= class.level));
-        level::ATOMICITY <= self.groups[handle].view.level.get()
+        let is_proved = || catalog.is_some_and(|it| it.classes.iter().any(|class| level::V6 <= class.level));
+        level::V6 <= self.groups[handle].view.level.get()
             && (self.access.source != UserSource::Remote || is_proved())
     }
 }

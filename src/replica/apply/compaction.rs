@@ -20,7 +20,7 @@ const PURGES_GROWTH: u64 = 4;
 fn below_level(data: &Path, group: GroupId) -> Kept {
     let why = format!(
         "the group is below feature level {}, so parts of deleted data stay in its state; finish the upgrade",
-        level::ATOMICITY
+        level::V6
     );
     Kept { path: data.join(format!("snapshots/snapshot-{group}-*")), why }
 }

@@ -123,8 +123,7 @@ impl<M: HostedMachine> Hosted<M> {
         let (base, term) = next.era_start(stop_slot);
         // Record the switch in the backup, unless the feature level is so low that an older release might
         // have to restore it.
-        if let Some(budget) =
-            shared.backup_budget.as_ref().filter(|_| level::ATOMICITY <= self.applier().level())
+        if let Some(budget) = shared.backup_budget.as_ref().filter(|_| level::V6 <= self.applier().level())
             && let Some(eras) = &self.eras
         {
             let (before, after) = (eras.fault_model, FaultModel::of(&next.class));

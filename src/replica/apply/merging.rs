@@ -1,10 +1,10 @@
 //! The metrics of a replica of an eventual group.
 
 use quorate_runtime::meter::Report;
-use quorate_store::commands::types::crdt::Statistics;
+use quorate_store::CrdtStatistics;
 
-pub(super) fn report(statistics: &Statistics, labels: &[(&'static str, &str)], to: &mut dyn Report) {
-    let Statistics { updates, repairs, repair_bytes, tombstones } = *statistics;
+pub(super) fn report(statistics: &CrdtStatistics, labels: &[(&'static str, &str)], to: &mut dyn Report) {
+    let CrdtStatistics { updates, repairs, repair_bytes, tombstones } = *statistics;
     let help = "Updates of other replicas that were merged without a repair.";
     to.counter("quorate_eventual_updates_total", help, labels, updates);
     to.counter("quorate_eventual_repairs_total", "Merkle-tree repairs of this replica.", labels, repairs);

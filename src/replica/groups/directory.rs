@@ -349,8 +349,7 @@ impl Directory {
         // and are not withheld.
         let is_running = self.0.recovered.load(Ordering::Acquire) == self.0.config.cluster.shards;
         let level = self.0.level_at_start.get().max(current.first().store.level.get());
-        is_running
-            && current.departures(next).any(|(group, _)| level::ATOMICITY <= level.max(group.class.level))
+        is_running && current.departures(next).any(|(group, _)| level::V6 <= level.max(group.class.level))
     }
 
     /// Records that the replica of `group` can be deleted without a loss.

@@ -39,9 +39,7 @@ impl Subscriptions {
     pub fn choose_peers(&self, me: NodeId, membership: &Membership) {
         let nodes = membership.nodes().without(membership.witnesses);
         let peers = self.links.iter().filter(|(id, link)| {
-            level::ATOMICITY <= link.level.get()
-                && (is_client(**id) || nodes.contains(**id))
-                && nodes.contains(me)
+            level::V6 <= link.level.get() && (is_client(**id) || nodes.contains(**id)) && nodes.contains(me)
         });
         self.hub.set_subscription_peers(&Vec::from_iter(peers.map(|(id, _)| *id)));
     }

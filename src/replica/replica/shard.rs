@@ -329,7 +329,7 @@ impl<E: ProtocolExt> Shard<E> {
     pub fn reconfigure(&mut self, now: Instant, clock: Stamp, group: GroupId, batch: Batch) {
         let from = self.options.me;
         self.update_clock(now, clock, group);
-        self.step(now, group, |_| Input::Request { from, batch });
+        self.step(now, group, Input::Request { from, batch });
     }
     /// Sends this node's vote for a feature level to the leader, unless it is committed. The caller repeats it.
     pub(super) fn vote(&mut self, group: GroupId, vote: Vote) {
@@ -386,7 +386,7 @@ impl<E: ProtocolExt> Shard<E> {
             message if (self.is_low_on_space() || self.gate.is_full()) && message.needs_log_space() => {
                 self.messages_dropped += 1
             }
-            message => self.step(now, group, |_| Input::Receive { from, message }),
+            message => self.step(now, group, Input::Receive { from, message }),
         }
     }
 
@@ -481,7 +481,7 @@ impl<E: ProtocolExt> Shard<E> {
         replica.applied(slot);
         replica.store_busy_since = None;
         replica.set_store_status(memory, due);
-        self.step(now, group, |_| Input::Applied { slot });
+        self.step(now, group, Input::Applied { slot });
     }
 
     /// Passes a state digest to the core that requested it.
@@ -494,7 +494,7 @@ impl<E: ProtocolExt> Shard<E> {
     pub fn fetched(&mut self, now: Instant, group: GroupId, job: JobId, found: Fetched) {
         match found {
             Fetched::Chunk { slot, .. } => self.step_at(now, group, slot, Input::Fetched { job, found }),
-            _ => self.step(now, group, |_| Input::Fetched { job, found }),
+            _ => self.step(now, group, Input::Fetched { job, found }),
         }
     }
 
@@ -515,17 +515,17 @@ impl<E: ProtocolExt> Shard<E> {
 
     /// Reports that the transfer of the leader's snapshot must resume at the byte offset `next`.
     pub(crate) fn rewound(&mut self, now: Instant, id: SnapshotId, next: u64) {
-        self.step(now, id.group, |_| Input::Rewound { slot: id.slot, next });
+        self.step(now, id.group, Input::Rewound { slot: id.slot, next });
     }
 
     /// Reports which ranges the transfer of a certified state needs next.
     pub fn wanted(&mut self, now: Instant, id: SnapshotId, ranges: Body) {
-        self.step(now, id.group, |_| Input::Wanted { slot: id.slot, ranges });
+        self.step(now, id.group, Input::Wanted { slot: id.slot, ranges });
     }
 
     /// Reports that the data received for a certified state does not match its certified digest.
     pub fn poisoned(&mut self, now: Instant, id: SnapshotId) {
-        self.step(now, id.group, |_| Input::Poisoned { slot: id.slot });
+        self.step(now, id.group, Input::Poisoned { slot: id.slot });
     }
 
     /// Reports that messages to `peer` may have been lost.
@@ -625,10 +625,9 @@ impl<E: ProtocolExt> Shard<E> {
         self.replicas.values().for_each(GroupReplica::check);
     }
 
-    fn step(&mut self, now: Instant, group: GroupId, input: impl FnOnce(&E) -> Input<Message>) {
+    fn step(&mut self, now: Instant, group: GroupId, input: Input<Message>) {
         if let Some(replica) = self.replicas.get_mut(&group) {
             self.outbox.enter(group);
-            let input = input(&replica.engine);
             replica.step(now, input, &mut self.outbox);
             self.touched.push(group);
         }
@@ -637,7 +636,7 @@ impl<E: ProtocolExt> Shard<E> {
     /// Gives the core an input about the state at `slot`, unless that slot belongs to another era.
     fn step_at(&mut self, now: Instant, group: GroupId, slot: Slot, input: Input<Message>) {
         if self.replicas.get(&group).is_some_and(|replica| replica.era.has(slot)) {
-            self.step(now, group, |_| input);
+            self.step(now, group, input);
         }
     }
 

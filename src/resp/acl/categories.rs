@@ -131,7 +131,7 @@ pub(super) fn is_known(command: &str, first: Option<&str>, allows: bool) -> bool
         (_, Some(first)) if !allows || first.contains('|') => false,
         _ => {
             table::find(command.as_bytes()).is_some()
-                || crate::support::refusal(command.as_bytes(), quorate_core::base::level::GROUPS).is_some()
+                || crate::support::refusal(command.as_bytes(), quorate_core::base::level::V3).is_some()
         }
     }
 }

@@ -26,11 +26,11 @@ impl Op {
     #[inline]
     pub fn level(self) -> u64 {
         match self as u8 {
-            ..=15 | 20..=33 | 40..=51 => level::FIRST,
-            64..=82 => level::TRANSACTIONS,
-            34..=37 | 52..=61 | 89..=96 => level::METERING,
-            16..=19 | 38 | 39 | 62 | 63 | 97 | 105..=109 => level::CAPACITY,
-            _ => level::GROUPS,
+            ..=15 | 20..=33 | 40..=51 => level::V1,
+            64..=82 => level::V2,
+            34..=37 | 52..=61 | 89..=96 => level::V4,
+            16..=19 | 38 | 39 | 62 | 63 | 97 | 105..=109 => level::V5,
+            _ => level::V3,
         }
     }
 

@@ -80,7 +80,7 @@ mod code {
 const VALKEY_VERSION: u16 = 80;
 
 fn is_known_version(version: u16, level: u64) -> bool {
-    matches!(version, 1..=14 | VALKEY_VERSION) || version == 15 && level::CAPACITY <= level
+    matches!(version, 1..=14 | VALKEY_VERSION) || version == 15 && level::V5 <= level
 }
 
 /// Whether a payload ends with a version that this feature level knows, and its checksum.

@@ -2,11 +2,11 @@
 //! they are named after, and hold the same data in small and large encodings.
 //!
 //! A value is read as a sequence of `Piece`s. What the reader accepts depends on the feature level:
-//! `METERING` is level 4, and `NEWEST` is the highest.
+//! `V4` is level 4, and `NEWEST` is the highest.
 
 use super::*;
 use proptest::prelude::*;
-use quorate_core::base::level::{METERING, NEWEST};
+use quorate_core::base::level::{NEWEST, V4};
 use std::collections::BTreeMap;
 
 const SAMPLES: [&[u8]; 3] = [
@@ -112,7 +112,7 @@ fn fields_that_have_expired_are_dropped_in_every_encoding() {
             expected.extend((expired < 2).then(|| Piece::ExpiringFields(fields[expired..].into())));
             assert_eq!(value_at(&bytes, NEWEST, Some(now)).unwrap(), expected);
         }
-        let older = value_at(&bytes, METERING, None).unwrap();
+        let older = value_at(&bytes, V4, None).unwrap();
         assert_eq!(older[1], Piece::Omitted("the expiry times of hash fields".into()));
     }
 }
@@ -139,7 +139,7 @@ fn the_hash_templates_of_version_15_need_level_5() {
     let hash = [Piece::Elements(Collection::Hash, words("a 1 b 2"))];
     for bytes in own {
         assert_eq!(value_at(&bytes, NEWEST, None).unwrap(), hash);
-        assert!(value_at(&bytes, METERING, None).unwrap_err().what.contains("not a known type"));
+        assert!(value_at(&bytes, V4, None).unwrap_err().what.contains("not a known type"));
     }
     let file = |values: &str| {
         let header = b"REDIS0015\xf2\x07\x02\x01a\x01b\x20\x01x\x07\x011\x012\x1e\x01y";
@@ -151,7 +151,7 @@ fn the_hash_templates_of_version_15_need_level_5() {
     }
     let body = b"\x00\x01v\x0f\x00";
     let payload = [&body[..], &CRC.checksum(body).to_le_bytes()].concat();
-    assert_eq!([METERING, NEWEST].map(|level| is_intact(&payload, level)), [false, true]);
+    assert_eq!([V4, NEWEST].map(|level| is_intact(&payload, level)), [false, true]);
 }
 
 /// Reads a RedisJSON value whose document is encoded as `cbor`.
@@ -182,7 +182,7 @@ fn a_document_in_cbor_has_the_text_that_redis_gives() {
     for (cbor, text) in examples {
         assert_eq!(document(cbor, NEWEST).unwrap(), Piece::Json(text.into()), "{text}");
         assert_eq!(
-            document(cbor, METERING).unwrap(),
+            document(cbor, V4).unwrap(),
             Piece::Omitted("a value of the module type ReJSON-RL".into())
         );
     }

@@ -51,7 +51,7 @@ impl Elements<'_> {
     ) -> Decoded<()> {
         match deadline {
             Some(deadline) if input.now.is_some_and(|now| deadline <= now) => {}
-            Some(deadline) if level::CAPACITY <= input.level => {
+            Some(deadline) if level::V5 <= input.level => {
                 // The store keeps two more copies of the name of a field that expires.
                 input.spend(2 * words[0].len())?;
                 self.reserve(&words);
@@ -136,7 +136,7 @@ impl Input<'_> {
             HASH | HASH_EXPIRING | HASH_EXPIRING_VALKEY => (Hash, None),
             HASH_ZIPLIST => (Hash, Some(Format::Ziplist)),
             HASH_LISTPACK | HASH_EXPIRING_LISTPACK => (Hash, Some(Format::Listpack)),
-            HASH_TEMPLATE_LISTPACK..=HASH_TEMPLATE_ID if level::CAPACITY <= self.level => (Hash, None),
+            HASH_TEMPLATE_LISTPACK..=HASH_TEMPLATE_ID if level::V5 <= self.level => (Hash, None),
             _ => return Err(self.damage(format!("{kind} is not a known type"))),
         };
         let earliest = if matches!(kind, HASH_EXPIRING | HASH_EXPIRING_LISTPACK) { self.time()? } else { 0 };
@@ -270,7 +270,7 @@ impl Input<'_> {
         Ok(match self.module_fields()? {
             // Versions 0 and 1 hold a tree instead of the text.
             Some(text) if matches!(id ^ JSON_MODULE, 2 | 3) => Piece::Json(text),
-            Some(bytes) if id ^ JSON_MODULE == 4 && level::CAPACITY <= self.level => {
+            Some(bytes) if id ^ JSON_MODULE == 4 && level::V5 <= self.level => {
                 let mut text = String::new();
                 let outcome = cbor::to_json(&bytes, &mut text, self.limit - self.spent());
                 self.spend(text.len())?;

@@ -26,7 +26,7 @@ impl Resolved {
         }
         // The first feature level adds nothing, so that the data directories of clusters created at that
         // level still match.
-        if self.cluster.initial_level != level::FIRST {
+        if self.cluster.initial_level != level::V1 {
             settings.extend_from_slice(b"level");
             settings.extend_from_slice(&self.cluster.initial_level.to_le_bytes());
         }
@@ -72,7 +72,7 @@ impl Resolved {
         // Clusters created below the level `GROUPS` add nothing, so that their fingerprint stays. The
         // exception is `verify` with a crash-tolerant default class, which none of them began with.
         let is_verify_new = self.group.verify && !self.group.protocol.capabilities().is_byzantine();
-        if self.cluster.initial_level < level::GROUPS && !is_verify_new {
+        if self.cluster.initial_level < level::V3 && !is_verify_new {
             return;
         }
         // Use only the first Byzantine-tolerant protocol, so that one added by a later release does not

@@ -29,7 +29,7 @@ impl Resolved {
     pub(super) fn clients_of_classes(&self) -> &[NativeClient] {
         let cluster = &self.cluster;
         let has_groups = 1 < cluster.partitions || !cluster.groups.is_empty();
-        if has_groups && level::METERING <= cluster.initial_level { &cluster.clients } else { &[] }
+        if has_groups && level::V4 <= cluster.initial_level { &cluster.clients } else { &[] }
     }
 
     /// The default class with the keys of all nodes, from which the other classes take theirs.

@@ -38,8 +38,8 @@ impl Layers {
     }
 
     pub(super) fn check_dealings(&self, config: &Resolved) -> Result<(), ConfigError> {
-        if !config.cluster.dealings.is_empty() && config.cluster.initial_level < level::GROUPS {
-            let limit = format!("threshold keys need feature level {}", level::GROUPS);
+        if !config.cluster.dealings.is_empty() && config.cluster.initial_level < level::V3 {
+            let limit = format!("threshold keys need feature level {}", level::V3);
             return Err(self.bad("cluster.initial_level", limit, CURE));
         }
         let mut catalog = config.undealt_catalog();

@@ -75,19 +75,19 @@ impl Layers {
         initial_level: u64,
         policies: &InitialPolicies,
     ) -> Result<(), ConfigError> {
-        if initial_level < level::ATOMICITY || policies.named_nodes.is_some() {
+        if initial_level < level::V6 || policies.named_nodes.is_some() {
             return Ok(());
         }
         self.groups.iter().try_for_each(|table| optional(table, "prefix", prefix).map(drop))
     }
 
     fn check_level(&self, cluster: &Cluster) -> Result<(), ConfigError> {
-        if level::GROUPS <= cluster.initial_level {
+        if level::V3 <= cluster.initial_level {
             return Ok(());
         }
         let limit = format!(
             "it needs a cluster that was created at feature level {} or higher, and cluster.initial_level is {}",
-            level::GROUPS,
+            level::V3,
             cluster.initial_level
         );
         let cure = "remove it, or create a new cluster with `quorate init`";

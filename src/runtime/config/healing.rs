@@ -67,8 +67,7 @@ impl Healing {
 impl Layers {
     pub(super) fn healing(&self, cluster: &Cluster) -> Result<Healing, ConfigError> {
         let named = self.text("healing.mode").map(|_| self.word("healing.mode")).transpose()?;
-        let default =
-            if cluster.initial_level < level::GROUPS { HealingMode::Advise } else { HealingMode::Act };
+        let default = if cluster.initial_level < level::V3 { HealingMode::Advise } else { HealingMode::Act };
         let webhook = self.text("healing.webhook").filter(|url| !url.is_empty());
         let is_url = |url: &String| {
             let rest = url.strip_prefix("http://").or(url.strip_prefix("https://")).unwrap_or_default();

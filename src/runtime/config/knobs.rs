@@ -160,7 +160,7 @@ pub const KNOBS: &[Knob] = &[
     ),
     knob(
         "cluster.initial_level",
-        integer(level::FIRST as usize, level::NEWEST as usize),
+        integer(level::V1 as usize, level::NEWEST as usize),
         Value("1"),
         "The feature level at which the cluster was created, written by `quorate init`. Never change it: the level rises by itself when all members support a higher one.",
     ),

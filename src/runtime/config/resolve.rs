@@ -109,9 +109,11 @@ impl Layers {
     fn group(&self, cluster: &Cluster) -> Result<Group, ConfigError> {
         let protocol = self.protocol(cluster)?;
         let capabilities = protocol.capabilities();
-        if let Some(client) = cluster.clients.first().filter(|_| {
-            !capabilities.native_clients && cluster.initial_level < quorate_core::base::level::METERING
-        }) {
+        if let Some(client) = cluster
+            .clients
+            .first()
+            .filter(|_| !capabilities.native_clients && cluster.initial_level < quorate_core::base::level::V4)
+        {
             let names = ProtocolKind::names_with(|other| other.native_clients);
             let titles = ProtocolKind::titles_with(|other| other.native_clients);
             return Err(ConfigError::Missing {
@@ -138,7 +140,7 @@ impl Layers {
             lease_reads: self.boolean("group.lease_reads")?,
             request_timeout: self.duration("group.request_timeout")?,
         };
-        let may_get_groups = level::GROUPS <= cluster.initial_level || cluster.operator.is_some();
+        let may_get_groups = level::V3 <= cluster.initial_level || cluster.operator.is_some();
         if group.verify && !capabilities.is_byzantine() && !may_get_groups {
             let names = ProtocolKind::names_with(Capabilities::is_byzantine);
             return Err(self.bad(
@@ -476,7 +478,7 @@ impl Layers {
         let token_key = self.token_key(operator, initial_level)?;
         let mut policies = self.restored_policies(token_key)?;
         self.check_prefixes(initial_level, &policies)?;
-        if level::ATOMICITY <= initial_level && policies.named_nodes.is_none() {
+        if level::V6 <= initial_level && policies.named_nodes.is_none() {
             policies.named_nodes = named_nodes::implied_by(&groups, &regions, nodes);
         }
         self.checked_post_quantum(Cluster {
@@ -533,8 +535,7 @@ impl Layers {
         initial_level: u64,
     ) -> Result<Option<VerifyingKey>, ConfigError> {
         let token_key = self.public_key("cluster.zero_trust")?;
-        if token_key.is_some() && (operator.is_none() || initial_level < quorate_core::base::level::METERING)
-        {
+        if token_key.is_some() && (operator.is_none() || initial_level < quorate_core::base::level::V4) {
             let limit = "it needs cluster.operator, and a cluster.initial_level of at least 4".into();
             return Err(self.bad(
                 "cluster.zero_trust",

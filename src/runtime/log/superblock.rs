@@ -189,7 +189,7 @@ pub(crate) fn copies(bytes: &[u8]) -> [Copy; 2] {
 impl Superblock {
     /// The bytes of a superblock whose node has never run.
     pub fn fresh(identity: Identity) -> Vec<u8> {
-        let (membership, history, level) = ([0; 32], History::default(), level::FIRST);
+        let (membership, history, level) = ([0; 32], History::default(), level::V1);
         Superblock { identity, generation: 0, established: false, membership, history, level }
             .encode()
             .repeat(2)
@@ -303,7 +303,7 @@ impl Superblock {
         let mut out = [0; ALIGN];
         out[16..24].copy_from_slice(&MAGIC.to_le_bytes());
         let (format, level) = match self.level {
-            level::FIRST => (FORMAT_VERSION, 0),
+            level::V1 => (FORMAT_VERSION, 0),
             level => (FORMAT_WITH_LEVEL, level),
         };
         out[24..28].copy_from_slice(&format.to_le_bytes());
@@ -341,7 +341,7 @@ impl Superblock {
                     [0, 8, 16].map(|at| u64_at(bytes, HISTORY_AT + STARTS_BYTES * index + at));
                 Starts { first, last, end: end.checked_sub(1) }
             })),
-            level: u64_at(bytes, LEVEL_AT).max(level::FIRST),
+            level: u64_at(bytes, LEVEL_AT).max(level::V1),
         })
     }
 }

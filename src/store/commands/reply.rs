@@ -60,7 +60,7 @@ impl Reserve {
     /// store. Writes that skip [`Self::admit`], such as `XREADGROUP`, can use up only half, so that an
     /// admitted reply always fits.
     pub fn bytes_for(&self, op: Op, level: u64) -> usize {
-        let has_none = level < level::METERING || op.is_read() || op == Op::Getex;
+        let has_none = level < level::V4 || op.is_read() || op == Op::Getex;
         if has_none { 0 } else { self.shared.min(REPLY_BYTES_MAX) << u8::from(needs_admission(op, level)) }
     }
     /// The reply bytes that count as spent before this command's reply. Building replies that are then
@@ -76,7 +76,7 @@ impl Reserve {
     /// Refuses a write whose reply of `bytes` would not fit. Call it before changing anything.
     pub fn admit(&mut self, bytes: usize, level: u64) -> Outcome {
         let limit = self.limit();
-        if level < level::METERING || self.used + bytes <= limit {
+        if level < level::V4 || self.used + bytes <= limit {
             self.used += bytes;
             return Ok(());
         }
@@ -95,7 +95,7 @@ impl Reserve {
         if limit < bytes {
             return Err(CommandError::ReplyTooLong { limit });
         }
-        if bytes <= SMALL_BYTES { Ok(()) } else { self.admit(bytes, level::ATOMICITY) }
+        if bytes <= SMALL_BYTES { Ok(()) } else { self.admit(bytes, level::V6) }
     }
     /// Counts a reply that cannot be refused.
     pub fn charge(&mut self, bytes: usize) {
@@ -113,7 +113,7 @@ impl Reserve {
     /// Refuses a transaction as a whole if earlier writes have left so little space that its commands could
     /// be refused one by one.
     pub fn admit_transaction(&self, level: u64) -> Outcome {
-        if !(level::METERING..level::ATOMICITY).contains(&level) || self.used <= REPLY_BYTES_MAX / 2 {
+        if !(level::V4..level::V6).contains(&level) || self.used <= REPLY_BYTES_MAX / 2 {
             return Ok(());
         }
         Err(CommandError::text(format!(
@@ -131,7 +131,7 @@ impl Reserve {
 /// The commands that may return data which they remove, and so call [`Reserve::admit`].
 fn needs_admission(op: Op, level: u64) -> bool {
     use Op::*;
-    matches!(op, Exec | Eval | Evalsha) && level::ATOMICITY <= level
+    matches!(op, Exec | Eval | Evalsha) && level::V6 <= level
         || matches!(op, Set | Getset | Getdel | Hgetex | Hgetdel | Spop | JsonArrpop)
         || matches!(op, Lpop | Rpop | Blpop | Brpop | Lmpop | Blmpop)
         || matches!(op, Zpopmin | Zpopmax | Bzpopmin | Bzpopmax | Zmpop | Bzmpop)

@@ -8,7 +8,7 @@ use quorate_core::base::level;
 
 /// Whether input that level 4 refuses gets a second attempt by the rules of level 3.
 pub(crate) fn accepts_level_3(level: u64) -> bool {
-    level == level::CAPACITY
+    level == level::V5
 }
 
 /// Calls `parse` with the level whose grammar applies, which is at most 4. If both grammars refuse the input, the error is that of level 4.
@@ -18,9 +18,9 @@ pub(crate) fn parse_at<T>(
     cure: &str,
     parse: impl Fn(u64) -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
-    match parse(level.min(level::METERING)) {
-        Err(refusal) if accepts_level_3(level) => parse(level::GROUPS).map_err(|_| refusal),
-        Err(CommandError::Text(refusal)) if level::ATOMICITY <= level && parse(level::GROUPS).is_ok() => {
+    match parse(level.min(level::V4)) {
+        Err(refusal) if accepts_level_3(level) => parse(level::V3).map_err(|_| refusal),
+        Err(CommandError::Text(refusal)) if level::V6 <= level && parse(level::V3).is_ok() => {
             Err(CommandError::text(format!("{refusal}. {cure}")))
         }
         parsed => parsed,

@@ -60,7 +60,7 @@ impl Keyspace {
     /// pass has ended, and frees unused pages and chunks.
     pub(super) fn purge_remains(&mut self) {
         let (state, passes) = (&mut self.state, &mut self.passes);
-        let is_thorough = level::ATOMICITY <= state.level;
+        let is_thorough = level::V6 <= state.level;
         passes.is_fresh = !is_thorough || !separators::is_running(state);
         passes.begun += u64::from(passes.is_fresh);
         if is_thorough {
@@ -111,8 +111,7 @@ impl Keyspace {
             }
             Stage::Pages if table.pages().has_orphans() => return Err("to free deleted collections"),
             Stage::Pages => {
-                let is_erasable =
-                    |chunk: &u64| level::ATOMICITY <= state.level || table.blobs().is_retired(*chunk);
+                let is_erasable = |chunk: &u64| level::V6 <= state.level || table.blobs().is_retired(*chunk);
                 let chunks = table.blobs().with_dead_bytes().filter(is_erasable).collect();
                 Stage::Parts(self.passes.begun + u64::from(!self.passes.is_fresh), chunks)
             }
@@ -142,7 +141,7 @@ impl Keyspace {
 
     /// Like `prefetch`, requests the values on disk that a purge will read.
     pub fn prefetch_purge(&self, reads: &mut Reads) {
-        if level::ATOMICITY <= self.state.level && reads.readiness() == Readiness::Ready {
+        if level::V6 <= self.state.level && reads.readiness() == Readiness::Ready {
             separators::prefetch(&self.state, reads);
         }
     }
@@ -176,7 +175,7 @@ impl Keyspace {
     /// Whether the keyspace may hold deleted data that purges at this feature level do not erase.
     pub fn has_unerasable_remains(&self) -> bool {
         let (state, table) = (&self.state, &self.state.table);
-        state.level < level::ATOMICITY
+        state.level < level::V6
             && (self.has_large_collections()
                 || table.blobs().overlong().next().is_some()
                 || deferred::has_results_with_data(state)

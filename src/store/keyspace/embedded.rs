@@ -4,7 +4,8 @@
 //! *holds*, which keep the chunks of a deleted value for a reader.
 
 use super::Keyspace;
-use crate::commands::types::blob::{self, Builder, collect};
+use crate::commands::state::builder::Builder;
+use crate::commands::types::blob::{self, collect};
 use crate::commands::types::upload;
 use crate::table::model::Model;
 use quorate_core::base::{Origin, Stamp};

@@ -16,7 +16,7 @@ impl Keyspace {
         let is_due = |first: Option<(Stamp, _)>| first.is_some_and(|(deadline, _)| deadline <= clock);
         (is_due(table.deadlines().first()) || is_due(table.field_deadlines().first()))
             && self.state.now < clock
-            && level::CAPACITY <= self.state.level
+            && level::V5 <= self.state.level
             && !self.state.is_importing
             && Frames::new(batch).any(|frame| self.may_meet_deadline(&frame, clock))
     }

@@ -2,9 +2,10 @@
 //! copies between entries.
 
 use super::Keyspace;
-use crate::commands::resize::source::{self, CopyOrder, CopyStep};
+use crate::commands::resize::source::{self, CopyStep};
+use crate::commands::state::crdt::Statistics;
+use crate::commands::state::resize::CopyOrder;
 use crate::commands::system::acl::publish;
-use crate::commands::types::crdt::Statistics;
 use crate::snapshot::export::{ExportStep, begin, step};
 use crate::values::Unreadable;
 use quorate_core::machine::{Sessions, StateMachine};

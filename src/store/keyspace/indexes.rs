@@ -1,10 +1,10 @@
 //! The incremental work on searches and search indexes, which the keyspace's host runs in bounded steps.
 
 use super::Keyspace;
-use crate::commands::search::Budget;
-use crate::commands::search::background::{GraphWork, IndexHold};
+use crate::commands::indexes::Budget;
+use crate::commands::indexes::background::{GraphWork, IndexHold};
+use crate::commands::indexes::saved::{IndexId, IndexImage, SavedIndex};
 use crate::commands::search::prepare::{BYTES_PER_NANOSECOND, BatchKind, Prepared, prepare};
-use crate::commands::search::saved::{IndexId, IndexImage, SavedIndex};
 use crate::commands::state::{LocalCaches, State};
 use crate::values::Readiness;
 

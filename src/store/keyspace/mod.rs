@@ -20,11 +20,11 @@ use crate::commands::reply::{Reserve, refuse};
 use crate::commands::search;
 use crate::commands::state::State;
 use crate::commands::state::quota::UNLIMITED;
-use crate::commands::state::share::Share;
 use crate::commands::system::{acl, audit};
 use crate::commands::types::blob::collect;
 use crate::commands::types::hashes::deadlines as fields;
 use crate::commands::types::{crdt, model};
+use crate::commands::views::share::Share;
 use crate::error::Damage;
 use crate::options::Options;
 use crate::snapshot::digest::{preamble_digest, state_digest};
@@ -116,7 +116,7 @@ impl Keyspace {
         self.state.local.search.is_compared = is_byzantine;
         self.authority = Some(Authority { cluster: genesis.cluster, is_byzantine, operator: class.operator });
         if class.protocol.capabilities().is_eventual() {
-            self.state.crdt = Some(crdt::Replica::load(&self.state));
+            self.state.crdt = Some(crate::commands::state::crdt::Replica::load(&self.state));
         } else if let Some(class) = genesis.class_of(self.options.group) {
             self.state.routing = Routing::of(genesis, class);
         }
@@ -283,7 +283,7 @@ impl Keyspace {
             let frame = commands.next(&mut self.state.table)?;
             let level = self.state.level;
             let command = frame.command_at(level);
-            if command.is_some() || level == level::FIRST {
+            if command.is_some() || level == level::V1 {
                 return command;
             }
             if let Some(replies) = &mut replies {
@@ -361,7 +361,7 @@ impl StateMachine for Keyspace {
     fn entry_time(&mut self, previous: Stamp, timestamp: Stamp, level: u64) -> Stamp {
         self.state.level = level;
         let storage = &self.state.table.storage;
-        if !storage.is_separated && storage.disk.is_some() && level::CAPACITY <= level {
+        if !storage.is_separated && storage.disk.is_some() && level::V5 <= level {
             self.state.table.separate();
         }
         match self.state.crdt {

@@ -44,7 +44,7 @@ impl Keyspace {
     pub(super) fn new_table(&self) -> Table {
         let mut table = Table::new(self.options.key, self.options.bucket_bits);
         table.storage.disk.clone_from(&self.state.table.storage.disk);
-        table.storage.evicts_early = table.storage.disk.is_some() && level::CAPACITY <= self.state.level;
+        table.storage.evicts_early = table.storage.disk.is_some() && level::V5 <= self.state.level;
         table
     }
 
@@ -53,10 +53,7 @@ impl Keyspace {
     #[inline]
     pub fn awaits_separation(&self, level: u64) -> bool {
         let storage = &self.state.table.storage;
-        !storage.is_separated
-            && level::CAPACITY <= level
-            && storage.disk.is_some()
-            && 0 < storage.long_bytes()
+        !storage.is_separated && level::V5 <= level && storage.disk.is_some() && 0 < storage.long_bytes()
     }
 
     /// Whether some values are on disk only.

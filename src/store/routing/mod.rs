@@ -165,9 +165,9 @@ pub(crate) const CONFLICT: &str = "CONFLICT";
 #[inline]
 pub(crate) fn only_in(batch: &[u8], level: u64) -> Option<Frame<'_>> {
     let level_min = match *batch.first()? {
-        IMPORT => level::METERING,
-        GET..=FIND => level::GROUPS,
-        MEASURE => level::CAPACITY,
+        IMPORT => level::V4,
+        GET..=FIND => level::V3,
+        MEASURE => level::V5,
         _ => return None,
     };
     if level < level_min {

@@ -1,5 +1,5 @@
 //! Tests that a transaction or script that one of Quorate's limits stops has no effect. This holds from
-//! feature level 6 (`ATOMICITY`) on, and not at level 5 (`CAPACITY`).
+//! feature level 6 (`V6`) on, and not at level 5 (`CAPACITY`).
 //!
 //! A `Host` is a store with a simulated node around it, which moves values that exceed its cache to disk,
 //! where they are *cold*. `Host::settle` finishes that background work. `watch` and `exec` encode `WATCH` and
@@ -195,10 +195,10 @@ fn partial_effects(level: u64) -> usize {
 
 #[test]
 fn each_kind_of_limit_undoes_the_earlier_steps() {
-    assert_eq!(partial_effects(level::ATOMICITY), 0);
+    assert_eq!(partial_effects(level::V6), 0);
 }
 
 #[test]
 fn entries_of_level_5_keep_their_earlier_steps() {
-    assert_eq!(partial_effects(level::CAPACITY), 4);
+    assert_eq!(partial_effects(level::V5), 4);
 }

@@ -234,7 +234,7 @@ fn an_upload_that_lacks_a_chunk_or_memory_has_no_effect() {
     let (mut store, entries) = (Store::new(OPTIONS), upload(Op::Set, &[b"k"], &vec![7; 2 * MIB]));
     let mut replies = run(&mut store, 1, entries.clone());
     assert!(replies.pop().unwrap().starts_with("-OOM") && replies.iter().all(|reply| reply == "+OK"));
-    let mut old = store_at(level::GROUPS);
+    let mut old = store_at(level::V3);
     let replies = run(&mut old, 1, entries.clone());
     assert!(
         replies[15].starts_with("-OOM") && replies.last().unwrap().starts_with("-TRYAGAIN"),
@@ -258,7 +258,7 @@ fn a_client_cannot_make_a_reference() {
     assert_eq!(ask(&mut store, Op::Set, &[b"k", b"v", b"IFEQ", &forged]), "+OK");
     store.check();
 
-    let mut old = store_at(level::TRANSACTIONS);
+    let mut old = store_at(level::V2);
     assert_eq!(ask(&mut old, Op::Set, &[b"k", &forged]), "+OK");
     assert_eq!(payload(&raw(&mut old, 0, encode(Op::Get, &[b"k"]))), forged);
     assert!(ask(&mut old, Op::Setrange, &[b"k", b"2097152", b"x"]).ends_with("(proto-max-bulk-len)"));

@@ -248,7 +248,7 @@ fn a_copy_is_independent_and_a_renamed_collection_keeps_its_pages() {
 
 #[test]
 fn a_large_hash_of_an_older_level_opens_whole_and_its_next_write_pages_it() {
-    let mut old = store_at(level::TRANSACTIONS);
+    let mut old = store_at(level::V2);
     fill(&mut old, "HSET h", "f# #", 0..1000);
     ask(&mut old, "PEXPIRE h 5000");
     assert_eq!(summary(&mut old).pages, 0, "older replicas could not read pages");
@@ -346,7 +346,7 @@ fn a_union_cannot_repeat_its_keys_without_limit() {
     let mut store = filled(1000);
     assert_eq!(ask(&mut store, "ZUNIONSTORE u 3 z z s"), ":1000");
     assert_eq!(ask(&mut store, &format!("SUNIONSTORE u{}", " s".repeat(5000))), ":1000");
-    let mut old = store_at(level::GROUPS);
+    let mut old = store_at(level::V3);
     fill(&mut old, "SADD s", "e#", 0..1000);
     for (mut store, command) in [(old, "SUNIONSTORE u"), (store, "ZUNION 5000")] {
         let reply = ask(&mut store, &format!("{command}{}", " s".repeat(5000)));

@@ -132,7 +132,7 @@ fn the_scores_of_removed_members_are_erased() {
 
 #[test]
 fn below_level_6_separators_stay_and_are_reported() {
-    let mut store = thinned(level::CAPACITY);
+    let mut store = thinned(level::V5);
     let memory = store.memory();
     compact(&mut store, |_, awaited| panic!("{awaited}"));
     assert!(store.memory() == memory && keyspace(&mut store).has_unerasable_remains());

@@ -2,7 +2,7 @@
 //!
 //! *Work* is a deterministic measure of a command's CPU cost. It is *charged* to the entry, which refuses
 //! further costly commands once it has passed a limit. Feature level 3 (`GROUPS`) estimates the work of a few
-//! commands, and level 4 (`METERING`) also measures writes while they run. In replies, ` | ` separates the
+//! commands, and level 4 (`V4`) also measures writes while they run. In replies, ` | ` separates the
 //! commands of a batch.
 
 use super::support::{OPTIONS, entry_after, keyspace, store_at};
@@ -19,7 +19,7 @@ use quorate_resp::acl::encode_list;
 use quorate_resp::{Op, batch};
 use std::collections::BTreeMap;
 
-const LEVELS: [u64; 2] = [level::GROUPS, level::METERING];
+const LEVELS: [u64; 2] = [level::V3, level::V4];
 const MODEL: &str = "DIM 5000 WORKERS 4 FAULTY 1 RULE median LR 0.1";
 
 /// Two replicas that apply the same entries. `silent` produces no replies.
@@ -44,7 +44,7 @@ impl Pair {
     fn limited() -> [Pair; 2] {
         let (mut scope, rules) = (Vec::new(), encode_list(&["u", "~*", "+@all", "memory=1048576"]));
         batch::write(&mut scope, Op::Scope, 0, [&rules[..]].into_iter());
-        [Pair { memory_mib_max: 1, ..Pair::at(level::METERING) }, Pair { scope, ..Pair::at(level::METERING) }]
+        [Pair { memory_mib_max: 1, ..Pair::at(level::V4) }, Pair { scope, ..Pair::at(level::V4) }]
     }
     /// Applies a batch on both replicas, checks that their work and digests are equal, and returns the
     /// replies.
@@ -116,7 +116,7 @@ fn short_writes_on_much_data_are_charged_from_level_4_on() {
             ("MODEL.CREATE m DIM 60000000 WORKERS 1 FAULTY 0 RULE mean", 100_000),
         ] {
             assert!(!pair.ask(line).starts_with('-'), "{line}");
-            let expected = if level < level::METERING { 0..1 } else { least..2 * least };
+            let expected = if level < level::V4 { 0..1 } else { least..2 * least };
             assert!(expected.contains(&pair.work()), "{line}: {}", pair.work());
         }
         for line in ["LPOS list absent", "KEYS *", "LREM list 1 e0", "RPUSH list x", "XADD stream * f v"] {
@@ -136,7 +136,7 @@ fn an_entry_a_transaction_and_a_script_cannot_repeat_a_search_without_end() {
         let script =
             format!("for i = 1, {} do redis.call('LPOS', 'l', ARGV[1]) end return 1", searches * 3 / 4);
         let reply = pair.ask(&format!("EVAL \"{script}\" 0 {absent}"));
-        assert_eq!(reply == ":1", level < level::METERING, "{reply}");
+        assert_eq!(reply == ":1", level < level::V4, "{reply}");
 
         let search = format!("LREM l 0 {absent}");
         let (state, mut replies) = (state(&mut pair.store), Replies::default());
@@ -144,7 +144,7 @@ fn an_entry_a_transaction_and_a_script_cannot_repeat_a_search_without_end() {
         let body = [batch_of(&[&search, &search, "INCR n", "LLEN l"]), exec(1, 0, &batch_of(&["INCR n"]))];
         batch::Reader::new(&body.concat()).for_each(|command| execute(state, &command, Some(&mut replies)));
         let text = render(&[b"*5\r\n", &replies.bytes[..]].concat()).unwrap().0;
-        if level < level::METERING {
+        if level < level::V4 {
             assert_eq!(text, "[:0 :0 :1 :16 [:2]]");
         } else {
             assert!(text.starts_with("[:0 -TRYAGAIN") && text.contains(":1 :16 -EXECABORT"), "{text}");
@@ -154,7 +154,7 @@ fn an_entry_a_transaction_and_a_script_cannot_repeat_a_search_without_end() {
 
 #[test]
 fn a_transaction_is_charged_for_what_its_earlier_steps_have_built() {
-    let mut pair = Pair::at(level::METERING);
+    let mut pair = Pair::at(level::V4);
     pair.ask(&format!("SADD s {}", "v".repeat(1 << 20)));
     let steps = [batch_of(&["SUNIONSTORE a s"]), batch_of(&["COPY a b"; 300]), batch_of(&["RPUSH l x"])];
     let reply = pair.apply(exec(1, 0, &steps.concat()));
@@ -164,7 +164,7 @@ fn a_transaction_is_charged_for_what_its_earlier_steps_have_built() {
 
 #[test]
 fn earlier_commands_of_its_entry_do_not_cut_a_transaction_short() {
-    let mut pair = Pair::at(level::METERING);
+    let mut pair = Pair::at(level::V4);
     pair.ask(&format!("SADD s {}", "v".repeat(1 << 20)));
     let steps = [batch_of(&["SUNIONSTORE a s"]), batch_of(&["COPY a b"; 240])].concat();
     let reply = pair.apply([batch_of(&["COPY s c"; 40]), exec(1, 0, &steps)].concat());
@@ -173,7 +173,7 @@ fn earlier_commands_of_its_entry_do_not_cut_a_transaction_short() {
 
 #[test]
 fn the_copy_of_a_model_is_charged_for_aggregating_its_vectors_again() {
-    let mut pair = Pair::at(level::METERING);
+    let mut pair = Pair::at(level::V4);
     pair.ask("MODEL.CREATE m DIM 1 WORKERS 256 FAULTY 1 RULE krum");
     pair.ask("MODEL.PUSH m 0 0 AAAA");
     let steps = batch_of(&["COPY m n REPLACE"; 40]);
@@ -220,7 +220,7 @@ fn sorted_set_operations_on_repeated_and_small_keys_match_a_model() {
 /// Work proportional to the product of the two sizes would take minutes.
 #[test]
 fn a_command_takes_time_linear_in_the_sizes_of_its_inputs() {
-    let (mut pair, long) = (Pair::at(level::GROUPS), "p".repeat(1 << 19));
+    let (mut pair, long) = (Pair::at(level::V3), "p".repeat(1 << 19));
     pair.ask(&format!("SADD few{}", each(&format!("{long}#"), 8)));
     for op in ["SUNIONSTORE", "SINTERSTORE"] {
         assert_eq!(pair.ask(&format!("{op} d{}", " few".repeat(60_000))), ":8");
@@ -238,7 +238,7 @@ fn a_command_takes_time_linear_in_the_sizes_of_its_inputs() {
 
 #[test]
 fn a_long_consumer_name_cannot_be_multiplied_by_the_number_of_streams() {
-    let mut pair = Pair::at(level::METERING);
+    let mut pair = Pair::at(level::V4);
     pair.ask("XGROUP CREATE s g 0 MKSTREAM");
     let line =
         format!("XREADGROUP GROUP g {} STREAMS{}{}", "c".repeat(99_999), each("s", 3000), each(">", 3000));
@@ -249,7 +249,7 @@ fn a_long_consumer_name_cannot_be_multiplied_by_the_number_of_streams() {
 #[test]
 fn an_eventual_group_skips_the_tombstones_of_an_empty_key_and_is_charged_for_others() {
     let [store, silent] = [(); 2].map(|()| Store::new(OPTIONS).merging(Default::default()));
-    let mut pair = Pair { store, silent, ..Pair::at(level::METERING) };
+    let mut pair = Pair { store, silent, ..Pair::at(level::V4) };
     pair.ask(&format!("SADD k{}", each("#", 500)));
     assert_eq!(pair.ask("DEL k"), ":1");
     crdt::reload(state(&mut pair.silent));
@@ -278,7 +278,7 @@ fn results_that_a_transaction_stores_count_against_the_limit() {
         assert_eq!(pair.apply(intersections.clone()).matches("-OOM").count(), 2);
         assert!(pair.store.memory() <= 1 << 20);
     }
-    let mut pair = Pair { memory_mib_max: 1, ..Pair::at(level::GROUPS) };
+    let mut pair = Pair { memory_mib_max: 1, ..Pair::at(level::V3) };
     pair.ask(&fill);
     assert_eq!(pair.apply(intersections), "[:1 :1 :1 :1]");
 }
@@ -371,7 +371,7 @@ fn a_model_that_was_accepted_can_train_in_a_full_store() {
 #[test]
 fn a_model_reserves_nothing_at_level_3_or_beyond_a_lowered_limit() {
     let create = "MODEL.CREATE m DIM 15000 WORKERS 4 FAULTY 1 RULE median LR 0.1";
-    let mut old = Pair { memory_mib_max: 1, ..Pair::at(level::GROUPS) };
+    let mut old = Pair { memory_mib_max: 1, ..Pair::at(level::V3) };
     assert_eq!(old.ask(&format!("MODEL.CREATE n {MODEL}")), "+OK");
     assert_eq!([old.ask("SETRANGE k 900000 x"), old.ask(create)], [":900001", "+OK"]);
     for mut pair in Pair::limited() {
@@ -410,7 +410,7 @@ fn extreme_numbers_overflow_nothing() {
         i64::MAX.to_string(),
         u64::MAX.to_string(),
     ];
-    let mut pair = Pair::at(level::METERING);
+    let mut pair = Pair::at(level::V4);
     for pattern in patterns.split(',') {
         for (first, second) in
             numbers.iter().flat_map(|first| numbers.iter().map(move |second| (first, second)))

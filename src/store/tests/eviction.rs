@@ -1,5 +1,5 @@
 //! Tests the eviction of keys in a class that is used as a cache. The tests run at feature level 4
-//! (`METERING`) or 5 (`CAPACITY`). A large value is *uploaded*: its chunks arrive in several batches, and the
+//! (`V4`) or 5 (`CAPACITY`). A large value is *uploaded*: its chunks arrive in several batches, and the
 //! last batch has the command that stores it.
 
 use super::blobs::upload_for;
@@ -18,7 +18,7 @@ use quorate_resp::{Op, batch};
 const LIMIT: u64 = 1 << 20;
 
 fn cache(eviction: Eviction) -> Store {
-    cache_at(level::METERING, eviction)
+    cache_at(level::V4, eviction)
 }
 
 /// An empty store whose only member has voted for a memory quota of `LIMIT` with this eviction policy.
@@ -38,7 +38,7 @@ fn cache_at(level: u64, eviction: Eviction) -> Store {
 /// the policy is random, and a key without a deadline unless the policy is `allkeys-*`.
 #[test]
 fn replicas_evict_the_same_keys_and_follow_the_policy() {
-    let levels = [level::METERING, level::CAPACITY];
+    let levels = [level::V4, level::V5];
     for (level, (policy, name)) in
         levels.into_iter().flat_map(|level| Eviction::ALL[1..].iter().map(move |it| (level, it)))
     {
@@ -81,12 +81,12 @@ fn replicas_evict_the_same_keys_and_follow_the_policy() {
 
 #[test]
 fn a_replica_that_restarts_after_a_large_value_was_evicted_stays_equal() {
-    let mut first = cache_at(level::CAPACITY, Eviction::AllRandom);
+    let mut first = cache_at(level::V5, Eviction::AllRandom);
     for key in 0..20u8 {
         let set = |reference: &[u8]| batch::encode(Op::Set, &[&[key], reference]);
         for body in upload_for(&vec![key; 100_000], &[0; 8], set) {
             let bytes = snapshot(&mut first);
-            let empty = Store::new(OPTIONS).starting_at(level::CAPACITY, NodeSet(0b10));
+            let empty = Store::new(OPTIONS).starting_at(level::V5, NodeSet(0b10));
             let mut second = load_into(empty, id_of(&bytes).unwrap(), [bytes]);
             let entry = entry_after(&first, first.timestamp(), body);
             [&mut first, &mut second].into_iter().for_each(|store| _ = store.apply(&entry, None));
@@ -120,7 +120,7 @@ fn run(store: &mut Store, batches: Vec<Vec<u8>>) -> String {
 fn a_write_that_can_never_fit_evicts_nothing() {
     let (line, half) = (|line: &str| vec![batch_of(&[line])], "v".repeat(600_000));
     for policy in [Eviction::AllLru, Eviction::AllRandom, Eviction::VolatileTtl] {
-        let store = &mut filled(level::CAPACITY, policy);
+        let store = &mut filled(level::V5, policy);
         let writes = [
             large_set(2 << 20, <[u8]>::to_vec),
             large_set(LIMIT as usize - 100, <[u8]>::to_vec),
@@ -136,14 +136,14 @@ fn a_write_that_can_never_fit_evicts_nothing() {
         }
         store.check();
     }
-    let old = &mut filled(level::METERING, Eviction::AllLru);
+    let old = &mut filled(level::V4, Eviction::AllLru);
     run(old, large_set(2 << 20, <[u8]>::to_vec));
     assert_eq!(old.len(), 0);
 }
 
 #[test]
 fn an_upload_evicts_only_once_its_command_has_stored_it() {
-    let store = &mut filled(level::CAPACITY, Eviction::AllLru);
+    let store = &mut filled(level::V5, Eviction::AllLru);
     let mut batches = large_set(700_000, <[u8]>::to_vec);
     let staged = batches.pop().unwrap();
     let scope = batch::encode(Op::Scope, &[&encode_list(&["u", "~big", "+@all", "memory=500000"])]);
@@ -164,7 +164,7 @@ fn an_upload_evicts_only_once_its_command_has_stored_it() {
 fn a_write_must_fit_beside_its_own_key_and_beside_the_keys_that_cannot_go() {
     let value = "v".repeat(600_000);
     for (policy, refused) in [(Eviction::AllLru, "APPEND big"), (Eviction::VolatileLru, "SETEX other 999")] {
-        let store = &mut filled(level::CAPACITY, policy);
+        let store = &mut filled(level::V5, policy);
         tick(store, Stamp(1100));
         assert_eq!(ask(store, &format!("SET big {value}")), "+OK");
         let keys = store.len();

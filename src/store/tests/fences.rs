@@ -42,7 +42,7 @@ pub(super) fn default_class(protocol: &str, partitions: u32) -> Class {
             ProtocolKind::named(protocol).unwrap(),
             partitions,
             (1..=4).map(NodeId).collect(),
-            level::GROUPS,
+            level::V3,
         )
     }
 }
@@ -209,7 +209,7 @@ fn internal_commands_work_only_alone_in_the_log_at_level_three() {
         }
     }
     assert_eq!(apply(&mut store, batch(GET, &[]).to_vec()), "nil");
-    let mut older = store_at(level::TRANSACTIONS);
+    let mut older = store_at(level::V2);
     assert!(apply(&mut older, set).starts_with("-ERR unknown command (opcode 241) at feature level 2"));
 }
 

@@ -2,7 +2,7 @@
 //! Redis.
 //!
 //! An expired field is invisible at once, but later entries free (*purge*) it, a bounded number at a time.
-//! Field expiry needs feature level 5 (`CAPACITY`); `METERING` is level 4.
+//! Field expiry needs feature level 5 (`CAPACITY`); `V4` is level 4.
 
 use super::support::{OPTIONS, apply_batch, ask, call, keyspace, store_at, tick};
 use super::transactions::{batch_of, exec, restore, runs, snapshot, transferred, watch};
@@ -223,7 +223,7 @@ fn a_dump_has_the_deadlines_and_no_expired_field() {
         let steps = [(&line[..], "+OK"), ("HPEXPIRETIME r FIELDS 4 a b c d", expected)];
         assert_replies(&mut Store::new(OPTIONS), now, &steps);
     }
-    assert!(ask(&mut store_at(level::METERING), &line).contains("the expiry times of hash fields"));
+    assert!(ask(&mut store_at(level::V4), &line).contains("the expiry times of hash fields"));
     ask(&mut store, "HDEL h c d");
     let line = format!("RESTORE h 0 {} REPLACE", ask(&mut store, "DUMP h"));
     ask(&mut store, "HSET h e 5");
@@ -232,7 +232,7 @@ fn a_dump_has_the_deadlines_and_no_expired_field() {
 
 #[test]
 fn level_4_refuses_the_commands_as_its_release_does() {
-    let mut store = store_at(level::METERING);
+    let mut store = store_at(level::V4);
     ask(&mut store, "HSET h a 1");
     assert!(ask(&mut store, "HEXPIRE h 9 FIELDS 1 a").starts_with("-ERR unknown command (opcode 105)"));
     assert!(ask(&mut store, "EVAL \"return redis.call('hsetex')\" 0").contains("fields cannot expire"));
@@ -333,7 +333,7 @@ fn the_stored_format_is_fixed() {
         "HEXPIRETIME h FIELDS 1 a",
         "HPEXPIRETIME h FIELDS 1 a",
     ];
-    let (mut store, fixture) = (store_at(level::CAPACITY), include_str!("field_expiry.hex"));
+    let (mut store, fixture) = (store_at(level::V5), include_str!("field_expiry.hex"));
     apply_batch(&mut store, Stamp(1000), 0, batch_of(&lines));
     assert_eq!(format!("{}\n{}\n", to_hex(&batch_of(&lines)), to_hex(&snapshot(&mut store))), fixture);
     let mut loaded = restore(&from_hex(fixture.lines().nth(1).unwrap()).unwrap());

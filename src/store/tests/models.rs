@@ -182,7 +182,7 @@ fn invalid_options_are_refused_with_the_value_and_the_limit() {
         expect(&mut store, &[(&format!("MODEL.CREATE m {options}"), &format!("-ERR {error}"))]);
     }
     assert_eq!(store.memory(), 0);
-    let mut old = store_at(level::TRANSACTIONS);
+    let mut old = store_at(level::V2);
     assert!(ask(&mut old, MEDIAN).contains("at feature level 2"));
 }
 
@@ -508,8 +508,8 @@ fn monna_waits_for_its_trusted_worker() {
 #[test]
 fn the_newer_rules_need_level_4_and_limit_the_number_of_faulty_workers() {
     let create = |level, options: &str| ask(&mut store_at(level), &format!("MODEL.CREATE m DIM 1 {options}"));
-    assert!(create(level::GROUPS, "WORKERS 3 FAULTY 1 RULE mda").ends_with("centered-clip, bulyan"));
-    assert!(create(level::GROUPS, "WORKERS 3 FAULTY 1 RULE mean ARC").ends_with("INIT, META"));
+    assert!(create(level::V3, "WORKERS 3 FAULTY 1 RULE mda").ends_with("centered-clip, bulyan"));
+    assert!(create(level::V3, "WORKERS 3 FAULTY 1 RULE mean ARC").ends_with("INIT, META"));
     for (options, reply) in [
         ("WORKERS 20 FAULTY 4 RULE smea", "+OK"),
         ("WORKERS 20 FAULTY 9 RULE smea", "allows f = 4 at most"),

@@ -4,7 +4,7 @@
 //! A client id such as `1000-a` begins with its creation time in milliseconds. The store keeps a hidden
 //! *record* for each client, with the replies to its last `WINDOW` commands. From feature level 6 on, a name
 //! also carries its *owner*, the user who sent it. The other levels used here are `TRANSACTIONS` (2),
-//! `GROUPS` (3), `METERING` (4) and `CAPACITY` (5).
+//! `GROUPS` (3), `V4` and `CAPACITY` (5).
 
 use super::support::{OPTIONS, apply_batch, call, entry_after, store_at, tick};
 use super::transactions::{batch_of, restore, snapshot, transferred, watch};
@@ -69,7 +69,7 @@ fn plain(store: &mut Store, line: &str) -> String {
 /// and the beginning of the reply to a retry with another number.
 #[test]
 fn a_publish_can_be_retried_through_a_node_with_other_receivers_from_level_4_on() {
-    for (level, retry) in [(level::GROUPS, "-ERR sequence"), (level::METERING, "[:2]")] {
+    for (level, retry) in [(level::V3, "-ERR sequence"), (level::V4, "[:2]")] {
         let mut store = store_at(level);
         let mut publish = |line| ask(&mut store, wrap(name(CLIENT, 1), 0, &exec(0, &[line])));
         assert_eq!(publish("PUBLISH c m 2"), "[:2]");
@@ -97,7 +97,7 @@ fn a_retry_returns_the_first_reply_and_another_command_under_the_name_is_refused
 
 #[test]
 fn a_record_that_a_client_wrote_below_level_3_cannot_overflow_a_deadline() {
-    let mut old = store_at(level::TRANSACTIONS);
+    let mut old = store_at(level::V2);
     let client = format!("{}-a", u64::MAX);
     let key: String = PREFIX.iter().chain(client.as_bytes()).map(|byte| format!("\\x{byte:02x}")).collect();
     assert_eq!(plain(&mut old, &format!(r#"HSET "{key}" f v"#)), ":1");
@@ -252,7 +252,7 @@ fn only_the_owner_gets_a_recorded_reply() {
 #[test]
 fn below_level_6_an_owner_is_only_a_large_quota() {
     let digest = |name: Name| {
-        let mut store = store_at(level::CAPACITY);
+        let mut store = store_at(level::V5);
         assert_eq!(once(&mut store, name, "INCR n"), ":1");
         store.digest()
     };
@@ -351,7 +351,7 @@ fn malformed_names_and_levels_below_3_get_errors() {
         assert!(ask(&mut store, body).contains("syntax error"));
     }
     assert_eq!(plain(&mut store, "ONCE x y"), "-ERR syntax error");
-    let mut old = store_at(level::TRANSACTIONS);
+    let mut old = store_at(level::V2);
     assert!(ask(&mut old, body).contains("at feature level 2"));
     assert_eq!((store.len(), old.memory()), (0, 0));
 }
@@ -386,7 +386,7 @@ fn a_retry_is_recognised_whether_or_not_its_values_are_staged() {
     let last = |store: &mut Store, batches: Vec<Vec<u8>>| {
         batches.into_iter().fold(String::new(), |_, it| ask(store, it))
     };
-    let store = &mut store_at(level::CAPACITY);
+    let store = &mut store_at(level::V5);
     assert_eq!([last(store, staged(1, &value)), ask(store, whole(1))], ["[+OK :1]"; 2]);
     assert_eq!([ask(store, whole(2)), last(store, staged(2, &value))], ["[+OK :2]"; 2]);
     let refusal = last(store, staged(2, &value.to_uppercase()));
@@ -395,7 +395,7 @@ fn a_retry_is_recognised_whether_or_not_its_values_are_staged() {
         "{refusal}"
     );
 
-    let old = &mut store_at(level::METERING);
+    let old = &mut store_at(level::V4);
     assert_eq!([ask(old, whole(1)), last(old, staged(2, &value))], ["[+OK :1]", "[+OK :2]"]);
     assert!(ask(old, whole(2)).ends_with("use a new sequence for each command"));
 }

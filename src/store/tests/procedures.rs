@@ -200,11 +200,11 @@ fn dropping_a_class_without_quorum_hands_its_children_to_its_parent() {
 
 /// When a prefix moves to other groups, the `ONCE` records stay behind. The catalog therefore stores a
 /// *handover*, whose *horizon* is the time up to which client ids are refused for that prefix. It must cover
-/// every client that the former groups have seen. Runs at feature level 6 (`ATOMICITY`).
+/// every client that the former groups have seen. Runs at feature level 6 (`V6`).
 #[test]
 fn a_handover_covers_every_client_of_the_former_groups() {
     let mut world = World::new("raft", 2);
-    world.cluster.level = level::ATOMICITY;
+    world.cluster.level = level::V6;
     let run_once = |world: &mut World, client: &str| {
         let group = Router::new(world.catalog()).group_of(b"a:n");
         let batch = wrap(name(client, 1), 0, &batch_of(&["DEL a:n"])).into();

@@ -218,8 +218,7 @@ fn a_json_pop_returns_the_element_or_leaves_it() {
 fn other_writes_leave_room_for_the_reply_of_a_pop() {
     let lines = [&["GET long"; 96][..], &["LMOVE k k LEFT RIGHT"; 40], &["LPOP k"]].concat();
     // From level 6 on, such a transaction is undone.
-    for (level, body) in
-        [(level::NEWEST, batch_of(&lines)), (level::CAPACITY, super::named::exec(0, &lines[65..]))]
+    for (level, body) in [(level::NEWEST, batch_of(&lines)), (level::V5, super::named::exec(0, &lines[65..]))]
     {
         let (mut store, mut replies) = (filled(store_at(level)), Replies::default());
         call(&mut store, Stamp(2), 0, &[argv("RPUSH k"), vec![vec![b'e'; VALUE_BYTES]]].concat());

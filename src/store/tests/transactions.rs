@@ -226,7 +226,7 @@ fn a_transaction_that_could_pass_the_memory_limit_is_refused_whole() {
 
 #[test]
 fn at_level_5_the_reply_to_a_transaction_is_bounded_and_its_writes_still_happen() {
-    let mut store = store_at(level::CAPACITY);
+    let mut store = store_at(level::V5);
     apply(&mut store, batch_of(&[&format!("SET long {}", "x".repeat(1_000_000))]));
     let steps = batch_of(&[&["GET long"; 40][..], &["GETDEL long", "INCR n"]].concat());
     let replies = apply_batch(&mut store, NOW, 0, exec(1, 0, &steps));
@@ -357,7 +357,7 @@ fn from_level_2_on_an_unknown_opcode_gets_an_error_and_the_batch_continues() {
 
 #[test]
 fn level_1_executes_exactly_what_release_0_1_0_does() {
-    let at_level_1 = || store_at(level::FIRST);
+    let at_level_1 = || store_at(level::V1);
     let known = |opcode: &u8| matches!(opcode, 1..=15 | 20..=33 | 40..=51);
     for opcode in (0..=u8::MAX).filter(|opcode| !known(opcode)) {
         let (mut store, mut replies) = (at_level_1(), Replies::default());

@@ -52,3 +52,24 @@ fn an_import_keeps_each_key_that_it_cannot_replace() {
     assert_eq!(lengths, [2, 2000, 400].map(Reply::Integer));
     assert_eq!(cluster.served(1, "KEYS *large*").texts().len(), 2);
 }
+
+#[test]
+fn an_index_keeps_the_rules_of_level_3_through_an_import_and_an_export() {
+    let (source, target) =
+        (Cluster::init("rules-source", 1).serving(), Cluster::init("rules-target", 1).serving());
+    let old_definition = "SCHEMA t TEXT CASESENSITIVE";
+    assert!(source.served(1, &*format!("FT.CREATE old {old_definition}")).is_error(""));
+    assert_eq!(source.served(1, &*format!("FT.CREATE old LEVEL3 {old_definition}")), Reply::ok());
+    assert_eq!(source.served(1, "FT.CREATE new SCHEMA t TEXT"), Reply::ok());
+
+    let import = format!("import --from redis://{} --config node-1.toml -o json", source.clients[0]);
+    assert_eq!(quorate_in(&target.dir, &import).json()["indexes"], 2);
+    quorate_in(&target.dir, "export --config node-1.toml --to dump.rdb -o json").json();
+    let commands = std::fs::read_to_string(target.dir.join("dump.rdb.indexes")).expect("it has indexes");
+    // Each command as its index, and whether it has the option. Redis gets a command without it.
+    let mut found = Vec::from_iter(
+        commands.lines().map(|line| (line.split(' ').nth(1).expect("a name"), line.contains("\"LEVEL3\""))),
+    );
+    found.sort_unstable();
+    assert_eq!(found, [("\"new\"", false), ("\"old\"", false), ("\"old\"", true)], "{commands}");
+}

@@ -9,7 +9,7 @@ use quorate_resp::Op;
 const DOCUMENT: &[u8] = br#"{"a":[{"id":1,"s":"x","a":[1,2.5]},{"id":2,"s":"\u00e9y","b":null},[true,[]],-3],"b":{"a":{"a":9223372036854775807},"c d":"x"},"n":2}"#;
 
 /// The input is `path;value;document`, of which the last two are optional. A refused write must change
-/// nothing, and neither may deleting a path that matches nothing. From feature level 4 (`METERING`) on, a
+/// nothing, and neither may deleting a path that matches nothing. From feature level 4 (`V4`) on, a
 /// write must also leave the document readable.
 pub fn json(replicas: &mut Replicas, input: &[u8]) -> bool {
     let mut parts = input.splitn(3, |byte| *byte == b';');
@@ -35,10 +35,7 @@ pub fn json(replicas: &mut Replicas, input: &[u8]) -> bool {
             );
         } else if before != after {
             let is_readable = is_ok(&replicas.call(Op::JsonType, &[b"k", b"$.a"]));
-            assert!(
-                is_readable || replicas.store().level() < level::METERING,
-                "{op:?} has damaged the document"
-            );
+            assert!(is_readable || replicas.store().level() < level::V4, "{op:?} has damaged the document");
             replicas.call(Op::JsonSet, &[b"k", b"$", document]);
             // The reply for a large document names its chunks, which are new.
             before = replicas.call(Op::JsonGet, &[b"k"]);

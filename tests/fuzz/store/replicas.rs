@@ -34,7 +34,7 @@ impl Replicas {
     /// Bit 0 of `mode` starts the replicas at feature level 3 (`GROUPS`) instead of the newest. Bit 1 selects
     /// RESP3, and bit 2 compares the replies to entries.
     pub fn new(mode: u8) -> Replicas {
-        let first_level = if mode & 1 == 0 { level::NEWEST } else { level::GROUPS };
+        let first_level = if mode & 1 == 0 { level::NEWEST } else { level::V3 };
         Replicas {
             serving: empty(first_level),
             silent: empty(first_level),

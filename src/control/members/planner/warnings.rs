@@ -52,9 +52,7 @@ pub(super) fn losses(
         );
         return Err(Failure::new(Kind::Unhealthy, message));
     }
-    let fate = match observed.level < level::ATOMICITY
-        && catalog.active().any(|class| cannot_hand_over(&class))
-    {
+    let fate = match observed.level < level::V6 && catalog.active().any(|class| cannot_hand_over(&class)) {
         true => "eventual writes are lost below feature level 6, and it hands over queued ones if it returns",
         false => "it hands them over if it returns",
     };

@@ -60,7 +60,7 @@ fn set(
     let settings =
         Setting::parse_all(&Vec::from_iter(args.from(2))).map_err(|why| Refusal::Error(why.into()))?;
     let has_table = context.access.source != UserSource::None;
-    if has_table && level::ATOMICITY <= context.groups[FIRST].view.level.get() {
+    if has_table && level::V6 <= context.groups[FIRST].view.level.get() {
         // Keyspace notifications of other groups are not ordered after this entry. So the reply is delayed,
         // to give all nodes time to apply the setting before the client goes on.
         let is_delayed =

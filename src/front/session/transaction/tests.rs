@@ -61,7 +61,7 @@ fn exec_that_must_wait_for_an_earlier_read_keeps_its_commands() {
 #[test]
 fn below_the_minimum_level_no_command_enters_the_log() {
     let mut client = Client::new();
-    for old in level::FIRST..level::MINIMUM {
+    for old in level::V1..level::MINIMUM {
         client.context.view.facts.level.set(old);
         client.context.refresh(&Default::default());
         for line in ["GET k", "INCR n", "ONCE 1-a 1 INCR n", "WATCH k"] {

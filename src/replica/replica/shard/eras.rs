@@ -158,7 +158,7 @@ impl<E: ProtocolExt> Shard<E> {
     pub(in crate::replica) fn vote_for_era(&mut self, now: Instant, group: GroupId, attempt: u32) {
         if let Some(replica) = self.replicas.get_mut(&group).filter(|replica| !replica.era.has_voted) {
             replica.era.vote = Some(attempt);
-            self.step(now, group, |_| Input::Wake);
+            self.step(now, group, Input::Wake);
         }
     }
 
@@ -212,12 +212,12 @@ impl<E: ProtocolExt> Shard<E> {
     pub(in crate::replica) fn note_entered(&mut self, now: Instant, group: GroupId, peer: NodeId) {
         let replica = self.replicas.get_mut(&group).filter(|replica| replica.members().contains(peer));
         if replica.is_some_and(|replica| replica.era.entered.insert(peer)) {
-            self.step(now, group, |_| Input::Lost { peer });
+            self.step(now, group, Input::Lost { peer });
         }
     }
 
     /// Wakes a new or idle core, which would otherwise delay electing a leader.
     pub(in crate::replica) fn wake(&mut self, now: Instant, group: GroupId) {
-        self.step(now, group, |_| Input::Wake);
+        self.step(now, group, Input::Wake);
     }
 }

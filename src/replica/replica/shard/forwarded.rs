@@ -92,11 +92,11 @@ impl<E: ProtocolExt> Shard<E> {
             });
         }
         if self.connected.is_some() && self.replicas.get(&group).is_some_and(GroupReplica::needs_wake) {
-            self.step(now, group, |_| Input::Wake);
+            self.step(now, group, Input::Wake);
         }
         let is_backup = |replica: &GroupReplica<E>| replica.rebroadcasts() && !replica.engine.is_leader();
         if self.replicas.get(&group).is_some_and(is_backup) {
-            return self.step(now, group, |_| Input::Request { from, batch });
+            return self.step(now, group, Input::Request { from, batch });
         }
         if batch.origin.node == from {
             self.propose_forwarded(now, clock, group, batch, attempt);
@@ -112,7 +112,7 @@ impl<E: ProtocolExt> Shard<E> {
             self.native_requests.push(read);
             self.touched.push(group);
         } else if let Some(round) = replica.reads.begin(now) {
-            self.step(now, group, |_| Input::Read { id: round });
+            self.step(now, group, Input::Read { id: round });
         }
     }
 

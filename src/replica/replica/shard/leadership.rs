@@ -14,7 +14,7 @@ impl<E: ProtocolExt> Shard<E> {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         replica.engine.set_eligible(false);
         let is_rotating = replica.engine.is_leader() && replica.engine.heir().is_some();
-        self.step(now, group, |_| if is_rotating { Input::Transfer { to: None } } else { Input::Wake });
+        self.step(now, group, if is_rotating { Input::Transfer { to: None } } else { Input::Wake });
     }
 
     /// Sets whether this node may lead. If it may not, its leaders transfer their leadership.
@@ -44,6 +44,6 @@ impl<E: ProtocolExt> Shard<E> {
 
     /// Transfers the group's leadership at an operator's request, to `to` or else to the most up-to-date replica.
     pub fn transfer(&mut self, now: Instant, group: GroupId, to: Option<NodeId>) {
-        self.step(now, group, |_| Input::Transfer { to });
+        self.step(now, group, Input::Transfer { to });
     }
 }

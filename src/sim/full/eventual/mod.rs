@@ -17,7 +17,7 @@ use history::{Effect, Target};
 use quorate_core::base::{Digest, GroupId, NodeSet, Prng, SortedMap, SortedSet};
 use quorate_core::machine::Applier;
 use quorate_core::wire::crdt::{Dot, Message, Packet};
-use quorate_store::commands::types::crdt::Statistics;
+use quorate_store::CrdtStatistics;
 use quorate_store::{Keyspace, Store};
 use std::borrow::Borrow;
 
@@ -79,7 +79,7 @@ impl Eventual {
     }
 }
 
-pub(super) fn statistics(store: &Store) -> Statistics {
+pub(super) fn statistics(store: &Store) -> CrdtStatistics {
     let applier: &Applier<Keyspace> = store.borrow();
     applier.machine().merge_statistics().expect("the group is eventual")
 }

@@ -14,7 +14,7 @@ use crate::commands::reply::{Reserve, write_error};
 use crate::commands::search::Savepoint;
 use crate::commands::state::State;
 use crate::commands::state::atomic::Atomic;
-use crate::commands::types::blob::Value;
+use crate::commands::views::blob::Value;
 use crate::error::CommandError;
 use crate::table::format::LENGTH_MAX;
 use quorate_core::base::Prng;

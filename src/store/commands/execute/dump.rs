@@ -1,15 +1,17 @@
 //! `DUMP` and `RESTORE`, and the values of an export, in Redis's serialization (`resp::rdb`).
 
 use crate::commands::reply::Reply;
+use crate::commands::state::builder::Builder;
 use crate::commands::state::{State, quota};
-use crate::commands::types::blob::{Builder, Value};
 use crate::commands::types::collection::args::{at_least, is};
 use crate::commands::types::crdt::Execute;
-use crate::commands::types::hashes::deadlines::Expiring;
-use crate::commands::types::hashes::{self, Hash};
+use crate::commands::types::hashes::{self};
 use crate::commands::types::sorted_sets::score;
 use crate::commands::types::strings::next;
 use crate::commands::types::{json, streams};
+use crate::commands::views::blob::Value;
+use crate::commands::views::hash::Expiring;
+use crate::commands::views::hash::Hash;
 use crate::commands::work::WORK_MAX;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
@@ -66,7 +68,9 @@ pub(crate) fn encode(
             }
             out
         }
-        View::Object(Kind::Json, fields) => write::Value::json(&json::text(table, fields)),
+        View::Object(Kind::Json, fields) => {
+            write::Value::json(&crate::commands::views::json::text(table, fields))
+        }
         View::Collection(collection) => {
             let paged = Paged { table, record, collection, now };
             let part = paged.part(0, usize::MAX, &load);

@@ -5,9 +5,10 @@
 use crate::commands::state::State;
 use crate::commands::state::memory::stores_result;
 use crate::commands::system::named::records::flush_work;
-use crate::commands::types::blob::{CHUNK_BYTES, Value};
+use crate::commands::types::blob::CHUNK_BYTES;
 use crate::commands::types::floats::is_slow;
-use crate::commands::types::hashes::Hash;
+use crate::commands::views::blob::Value;
+use crate::commands::views::hash::Hash;
 use crate::commands::work::{
     Cost, FREE_BYTES_MAX, MEASURED_MAX, SLOW_FLOAT_WORK, WORK_MAX, admit_measured, is_counted,
 };
@@ -35,7 +36,7 @@ pub(crate) fn begin(state: &mut State, command: &Command<'_>, is_step: bool) -> 
 }
 
 fn charge(state: &mut State, command: &Command<'_>, is_step: bool) -> Outcome {
-    if is_step && (state.level < level::METERING || Cost::of(command.op) == Cost::Metered) {
+    if is_step && (state.level < level::V4 || Cost::of(command.op) == Cost::Metered) {
         return Ok(());
     }
     let key = command.args().next().unwrap_or_default();
@@ -71,7 +72,7 @@ pub(crate) fn charge_all<'a>(state: &mut State, steps: impl Iterator<Item = Comm
         }
     }
     admit_estimate(state, earlier, last)?;
-    if state.level < level::METERING {
+    if state.level < level::V4 {
         state.entry.work += earlier + last;
     }
     Ok(())
@@ -101,8 +102,7 @@ fn work_of(state: &State, command: &Command<'_>, first: Estimate) -> u64 {
         Op::Setrange if first.is_large => 2 * CHUNK_BYTES as u64,
         op if stores_result(op) => {
             let mut seen = SortedSet::new();
-            let keys =
-                command.keys().skip(1).filter(|key| state.level < level::METERING || seen.insert(*key));
+            let keys = command.keys().skip(1).filter(|key| state.level < level::V4 || seen.insert(*key));
             let sizes = keys.filter_map(|key| state.peek(key)).map(Record::size);
             sizes.filter(|size| FREE_BYTES_MAX < *size).sum()
         }

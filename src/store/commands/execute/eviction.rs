@@ -232,7 +232,7 @@ pub(crate) fn before_entry(state: &mut State, held_locks: &[&Locks]) {
     Vec::from_iter(unused.cloned()).iter().for_each(|key| _ = state.remove(key));
     // The size of the indexes must be the same on all replicas.
     crate::commands::search::begin_entry(state, &[]);
-    state.entry.eviction.checks_fit = 0 < state.entry.eviction.bytes && level::CAPACITY <= state.level;
+    state.entry.eviction.checks_fit = 0 < state.entry.eviction.bytes && level::V5 <= state.level;
     if state.entry.eviction.checks_fit {
         (state.entry.eviction.hidden_bytes, state.entry.eviction.staged_bytes) =
             (hidden_bytes(state), staged_weight(state));

@@ -110,8 +110,7 @@ pub(crate) fn copy(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
 
 /// The key of the same name in another database.
 fn in_database(state: &State, key: &[u8], number: &[u8]) -> Result<Vec<u8>, CommandError> {
-    let number =
-        database::of_number(integer(number)?).filter(|it| *it == 0 || level::METERING <= state.level);
+    let number = database::of_number(integer(number)?).filter(|it| *it == 0 || level::V4 <= state.level);
     let name = database::name(key);
     // In database 0 such a name would stand for another key, in another hash slot.
     if database::name(name) != name {

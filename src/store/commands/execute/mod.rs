@@ -63,7 +63,7 @@ pub(crate) fn execute(state: &mut State, command: &Command<'_>, mut replies: Opt
 fn run_script(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>) {
     // A script that spans partitions can be undone only as a whole.
     let is_part = state.entry.atomic.is_active || matches!(state.entry.mode, Mode::Script(_));
-    if is_part || state.level < level::ATOMICITY {
+    if is_part || state.level < level::V6 {
         return answer_write(state, command, replies, REPLY_BYTES_MAX, false);
     }
     atomic::run(state, command.op, replies, |state, built| {
@@ -188,7 +188,7 @@ fn answer_read(state: &mut State, command: &Command<'_>, replies: Option<&mut Re
     let before = replies.spent;
     state.entry.measured.set(0);
     answer(state, command, Some(replies), limit);
-    if level::METERING <= state.level {
+    if level::V4 <= state.level {
         replies.spent = replies.spent.max(before + state.entry.measured.take() as usize);
     }
 }
@@ -227,7 +227,7 @@ fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies
         spent = state.entry.reserve.spent_before(command.op, state.level, replies);
     }
     let mut reply = Reply::to(&mut replies.bytes, spent, limit, Version::of_flags(command.flags));
-    reply.group = (level::GROUPS <= state.level).then_some(state.group);
+    reply.group = (level::V3 <= state.level).then_some(state.group);
     let absent = state.local.statistics.absent.get();
     let outcome = run(state, command, &mut reply).and_then(|()| reply.whole(is_read));
     if is_read {
@@ -287,7 +287,7 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
 
 #[cold]
 fn wrong_arity(state: &State, command: &Command<'_>) -> CommandError {
-    match level::METERING <= state.level && skip::is_replacement(command) {
+    match level::V4 <= state.level && skip::is_replacement(command) {
         true => CommandError::text(skip::SKIPPED),
         false => CommandError::Arity(command.op.name().to_ascii_lowercase()),
     }
@@ -378,7 +378,7 @@ fn run_rare(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> 
 
 /// Runs a command of a type whose module dispatches its own commands.
 fn run_group(state: &mut State, (op, database): (Op, u8), args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.counts_looks = op.is_read() || state.level < level::METERING;
+    reply.counts_looks = op.is_read() || state.level < level::V4;
     match op.group() {
         _ if matches!(op, Op::ConflictList | Op::ConflictResolve) => {
             super::types::crdt::conflicts(state, op, args, reply)

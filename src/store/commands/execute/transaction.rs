@@ -12,8 +12,8 @@ use crate::commands::state::{Mode, State, eviction, quota};
 use crate::commands::system::acl::author;
 use crate::commands::system::named::records;
 use crate::commands::types::blob::{self, collect};
-use crate::commands::types::hashes::deadlines::next_expiry;
 use crate::commands::types::strings::next;
+use crate::commands::views::hash::next_expiry;
 use crate::commands::work::Cost;
 use crate::error::{CommandError, Outcome};
 use crate::table::record::Record;
@@ -68,10 +68,7 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, replies: Option<&mu
     }
     let is_share = matches!(state.entry.mode, Mode::Admitted) && command.flags & FLAG_SHARE != 0;
     let writes = || steps.clone().any(|step| step.command().is_some_and(|step| !step.op.is_read()));
-    if state.level < level::ATOMICITY
-        || matches!(state.entry.mode, Mode::Rehearsal)
-        || !(is_share || writes())
-    {
+    if state.level < level::V6 || matches!(state.entry.mode, Mode::Rehearsal) || !(is_share || writes()) {
         return run_steps(state, (steps, version), replies, Limits::Skip);
     }
     // Reseed, because only the replica that answers the clients has run the earlier reads, and now all
@@ -124,15 +121,14 @@ fn run_steps(
     }
     let memory_max = state.entry.memory_max;
     // Reset the work count, so that other clients' commands in this entry cannot cut the transaction short.
-    let mut other_work = if level::METERING <= state.level { take(&mut state.entry.work) } else { 0 };
+    let mut other_work = if level::V4 <= state.level { take(&mut state.entry.work) } else { 0 };
     for step in steps {
         let mut used = replies.as_ref().map_or(0, |replies| replies.bytes.len() - start);
         match (step.command_at(state.level), replies.as_deref_mut()) {
             (Some(command), None) if command.op.is_read() => {}
             (Some(command), replies) => {
                 // `admit` has checked memory for all other steps together, so they must not be refused on their own.
-                let is_checked =
-                    memory_max != 0 && level::METERING <= state.level && grows_with_data(command.op);
+                let is_checked = memory_max != 0 && level::V4 <= state.level && grows_with_data(command.op);
                 state.entry.memory_max = if is_checked { memory_max } else { 0 };
                 match limits {
                     Limits::Skip => {
@@ -183,7 +179,7 @@ fn fits_all_limits(state: &State, step: &Command<'_>) -> bool {
 fn admit_arguments(state: &State, step: &Command<'_>) -> Outcome {
     records::admit(state, step)?;
     blob::admit(state, step)?;
-    if level::ATOMICITY <= state.level && state.entry.access.scope.is_some() {
+    if level::V6 <= state.level && state.entry.access.scope.is_some() {
         quota::admit(state, step)?;
     }
     Ok(())
@@ -200,7 +196,7 @@ fn cannot_be_stopped(state: &State, mut steps: Frames<'_>) -> bool {
 /// The steps to run, or `None` if a watched key has changed. Except in a check, the watch ends either way.
 fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>, CommandError> {
     let (ticket, _) = Ticket::decode_with_locks(next(&mut args)?)
-        .filter(|(_, locks)| locks.is_empty() || level::CAPACITY <= state.level)
+        .filter(|(_, locks)| locks.is_empty() || level::V5 <= state.level)
         .ok_or(CommandError::Syntax)?;
     let steps = Frames::new(next(&mut args)?);
     let is_check = matches!(state.entry.mode, Mode::Check);
@@ -267,7 +263,7 @@ fn grows_with_data(op: Op) -> bool {
 /// them is refused as a whole.
 fn union_growth<'a>(state: &State, steps: impl Iterator<Item = Command<'a>> + Clone) -> u64 {
     let is_union = |step: &Command<'_>| matches!(step.op, Op::Sunionstore | Op::Zunionstore);
-    if state.level < level::METERING || !steps.clone().any(|step| is_union(&step)) {
+    if state.level < level::V4 || !steps.clone().any(|step| is_union(&step)) {
         return 0;
     }
     let (stored, mut sizes) = (|key: &[u8]| state.peek(key).map_or(0, Record::size), SortedMap::new());

@@ -4,12 +4,13 @@
 //! eventually consistent group has no common log, so one of its replicas gets plain writes, and passes them
 //! on like a client's.
 
-use super::source::{self, CopyOrder, CopyStep};
+use super::source::{self, CopyStep};
 use super::target;
 use crate::commands::state::State;
-use crate::commands::types::blob::Value;
+use crate::commands::state::resize::CopyOrder;
 use crate::commands::types::carry;
 use crate::commands::types::crdt::NAME_BYTES_MAX;
+use crate::commands::views::blob::Value;
 use crate::routing::Routing;
 use crate::table::collection::Type;
 use crate::table::read_ahead::ReadAhead;

@@ -1,6 +1,7 @@
 //! [`Outbox`]: queues the copy operations of a resize for one new group, and cuts them into batches, called pieces.
 
 use super::{CHUNK, JOIN};
+use crate::commands::state::resize::{Item, Outbox};
 use crate::commands::types::blob::{self, CHUNK_BYTES};
 use crate::routing::IMPORT;
 use crate::routing::procedure::batch;
@@ -12,27 +13,6 @@ use quorate_core::base::GroupId;
 use quorate_resp::batch::write_frame;
 use quorate_resp::blob::Part;
 use std::collections::VecDeque;
-
-enum Item {
-    /// Encoded operations, at most one piece long.
-    Operations(Vec<u8>),
-    /// A chunk of a large value. It is read only when it is sent, so it costs no memory here.
-    Chunk(Part),
-}
-
-pub(super) struct Outbox {
-    /// The new group that gets the pieces.
-    pub target: GroupId,
-    items: VecDeque<Item>,
-    /// The total size of the queued `Item::Operations`.
-    pub held_bytes: usize,
-    /// The size at which a piece is full.
-    piece_bytes: usize,
-    /// The number of pieces taken so far, which is also the number of the last one.
-    sent: u64,
-    /// Whether the queued items must be sent even though they do not fill a piece.
-    pub is_flushed: bool,
-}
 
 impl Outbox {
     pub fn new(target: GroupId, piece_bytes: usize) -> Outbox {

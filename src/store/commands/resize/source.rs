@@ -5,29 +5,28 @@
 //! in place. A collection consists of one or more ordered *trees* of entries, and an entry's *rank* is its
 //! index in its tree.
 
-use super::outbox::Outbox;
 use super::{DELETE, END, INDEX, MERGE, overlapping};
 use crate::commands::search;
 use crate::commands::state::State;
+use crate::commands::state::resize::{CopyOrder, Outbox, Source};
 use crate::commands::state::scripts::cache_key;
-use crate::commands::state::share::Share;
 use crate::commands::system::deferred::inherited;
-use crate::commands::types::blob::Value;
 use crate::commands::types::carry::{self, SPLICE, STAGED};
+use crate::commands::views::blob::Value;
+use crate::commands::views::share::Share;
 use crate::table::collection::{Key, Reader};
 use crate::table::hidden::{is_hidden, is_named};
 use crate::table::journal::{Journal, Prefix};
 use crate::table::read_ahead::{ReadAhead, Sequence};
 use crate::table::record::{Record, View};
 use bytes::Bytes;
-use quorate_catalog::{Class, key_slot};
+use quorate_catalog::key_slot;
+use quorate_core::base::GroupId;
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{GroupId, SortedMap};
 use quorate_core::limits::MIB;
 use quorate_resp::coordination::search::is_scattered;
 use smallvec::SmallVec;
 use std::collections::btree_set::IntoIter;
-use std::iter::Peekable;
 
 /// Once the changed keys have this many bytes, they are sent before the rest of the first pass.
 const DIRTY_BYTES_AIM: usize = 64 * MIB;
@@ -39,20 +38,6 @@ const OPERATION_BYTES: usize = 16 << 10;
 const OPERATION_ENTRIES: usize = 256;
 /// Looking at a key or a bucket costs about as much as copying this many bytes.
 const KEY_WORK: usize = 64;
-
-/// What to copy, and where.
-#[derive(Clone, Debug)]
-pub struct CopyOrder {
-    /// The whole old class.
-    pub from: Class,
-    /// The whole new class.
-    pub to: Class,
-    /// A random number that identifies this attempt to copy. A new group accepts only one such stream of
-    /// pieces from each old group.
-    pub stream: u64,
-    /// The approximate size of a batch.
-    pub piece_bytes: usize,
-}
 
 /// The result of one step of a copy.
 #[derive(PartialEq, Debug)]
@@ -68,26 +53,6 @@ pub enum CopyStep {
     Done,
     /// The copy has failed for this reason.
     Failed(String),
-}
-
-pub(crate) struct Source {
-    order: CopyOrder,
-    /// One queue for each new group that takes over hash slots of this one, in the order of their ids.
-    outboxes: Vec<Outbox>,
-    /// The changed keys that the current round has yet to send.
-    round: Peekable<IntoIter<Box<[u8]>>>,
-    /// The followed collections that may have entries left to copy.
-    unfinished: Vec<Box<[u8]>>,
-    /// The definitions of search indexes, as they were last sent.
-    indexes: SortedMap<Vec<u8>, Vec<u8>>,
-    /// Whether the current round has been read to its end, and its last, partly filled pieces are being sent.
-    is_flushing: bool,
-    /// Whether the `END` operations have been queued.
-    has_ended: bool,
-    /// The work of the current step, in bytes. A step ends once it reaches the size of a piece.
-    work: usize,
-    /// Fetches values from disk before they are needed.
-    pub read_ahead: ReadAhead,
 }
 
 /// The entries of a key, each as its tree, its name and its value.
@@ -108,6 +73,7 @@ pub(crate) fn begin(state: &mut State, order: CopyOrder, read_ahead: ReadAhead) 
         has_ended: false,
         work: 0,
         read_ahead,
+        note_edit,
     }));
     state.table.journal = Some(Box::default());
 }
@@ -146,7 +112,7 @@ pub(crate) fn step(state: &mut State) -> CopyStep {
 /// Forwards an edit of a followed collection: one entry at index `rank` was inserted or replaced, or some
 /// were removed there.
 #[cold]
-pub(crate) fn note_edit(state: &mut State, key: &[u8], tree: usize, rank: usize) {
+fn note_edit(state: &mut State, key: &[u8], tree: usize, rank: usize) {
     with_source(state, |source, journal, state| {
         let (prefix, (record, reader)) = (&mut journal.followed.get_mut(key)?[tree], collection(state, key)?);
         let (before, len) = (*prefix, reader.tree(tree).len());
@@ -424,7 +390,7 @@ impl Source {
                 if it.target == home {
                     is_own
                 } else {
-                    is_scattered && search::alias_target(&definition).is_none()
+                    is_scattered && crate::commands::indexes::definition::alias_target(&definition).is_none()
                 }
             }) {
                 outbox.push((INDEX, 0), &[&name, &definition]);

@@ -93,7 +93,7 @@ pub fn probe() -> Bytes {
 /// the piece lacks the signature that a restore needs, or belongs to another stream than the source's earlier
 /// pieces.
 pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, CommandError> {
-    let signature = args.clone().nth(2).filter(|_| level::ATOMICITY <= state.level);
+    let signature = args.clone().nth(2).filter(|_| level::V6 <= state.level);
     // Any node may pass a signed piece on, because it cannot change it.
     if signature.is_none() {
         author::admit_copy(state)?;
@@ -200,7 +200,7 @@ fn join(state: &State, operation: &Frame<'_>, staged: &mut Vec<Part>) -> Option<
     Some(
         staged
             .drain(first..)
-            .map(|part| blob::read(&state.table, part))
+            .map(|part| crate::commands::views::blob::read(&state.table, part))
             .collect::<Option<Vec<_>>>()?
             .concat(),
     )

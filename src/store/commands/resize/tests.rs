@@ -4,8 +4,9 @@
 //! *fence* is the log entry that gives a group a version of the catalog. The last fence *freezes* the old
 //! groups, so that they serve no more commands and the copy can finish.
 
-use super::source::{CopyOrder, CopyStep};
+use super::source::CopyStep;
 use super::target;
+use crate::commands::state::resize::CopyOrder;
 use crate::commands::types::carry;
 use crate::routing::procedure::batch;
 use crate::routing::{FENCE, IMPORT};

@@ -67,7 +67,7 @@ impl Budget {
         Budget {
             steps: Cell::new(steps),
             is_ended: Cell::new(false),
-            meter: (level::METERING <= level).then(Meter::enable),
+            meter: (level::V4 <= level).then(Meter::enable),
             surcharge: Cell::new(0),
             baseline: Cell::new(0),
             used: Cell::new(0),

@@ -43,7 +43,7 @@ pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outc
     let value = [&[u8::from(pins)][..], &state.now.0.to_be_bytes(), text].concat();
     // `SCRIPT LOAD` is exempt from the memory limit, because a client may need that script to free memory.
     // `BYTES_MAX` bounds the growth.
-    let is_exempt = pins && level::METERING <= state.level;
+    let is_exempt = pins && level::V4 <= state.level;
     if !is_exempt && state.entry.memory_max != 0 && state.is_full_by(value.len() as u64) {
         return Err(state.out_of_memory());
     }

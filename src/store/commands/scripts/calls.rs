@@ -4,9 +4,10 @@ use super::budget::{STEP_BYTES, STEPS_MAX};
 use super::memory::with_overdraft;
 use super::source;
 use crate::commands::reply::Reserve;
+use crate::commands::state::builder::Builder;
 use crate::commands::state::{EntryContext, Executor, Mode, State, atomic};
 use crate::commands::system::acl::scope;
-use crate::commands::types::blob::{Builder, collect, name_bytes_max};
+use crate::commands::types::blob::{collect, name_bytes_max};
 use crate::commands::types::carry::inline_values;
 use crate::error::CommandError;
 use crate::table::collection::pages;
@@ -146,7 +147,7 @@ impl Host<'_> {
                 Mode::Script(replay) => out.time(replay.now.0),
                 _ => out.time(self.state.now.0),
             },
-            (Kind::Local(Local::Select), [number]) if level::METERING <= level => {
+            (Kind::Local(Local::Select), [number]) if level::V4 <= level => {
                 let number = crate::numbers::integer(number).map_err(|error| error.to_string())?;
                 self.run.database = database::of_number(number).ok_or(database::OUT_OF_RANGE)?;
                 out.ok();
@@ -243,7 +244,7 @@ impl Host<'_> {
             // references.
             let large =
                 args.clone().map(<[u8]>::len).filter(|len| BULK_BYTES_MAX < *len).sum::<usize>() as u64;
-            if level::METERING <= self.state.level
+            if level::V4 <= self.state.level
                 && self.state.entry.memory_max != 0
                 && op.may_grow()
                 && with_overdraft(self.state, may_overdraw, |state| state.is_full_by(large))
@@ -291,7 +292,7 @@ impl Host<'_> {
     /// Frees unreferenced pages and chunks. It runs before a write and not right after one, because a reply
     /// can refer to the chunks of a value that its command has removed.
     fn free_garbage(&mut self) {
-        if level::METERING <= self.state.level && ORPHAN_BYTES_MAX < self.state.table.pages().orphan_bytes() {
+        if level::V4 <= self.state.level && ORPHAN_BYTES_MAX < self.state.table.pages().orphan_bytes() {
             pages::step(&mut self.state.table);
         }
         collect::after_command(self.state);

@@ -2,7 +2,7 @@
 
 use super::budget::{Budget, MEMORY_BYTES_MAX, STEP_BYTES, out_of_memory};
 use super::convert::as_number;
-use crate::commands::types::json::Json;
+use crate::commands::views::json::Json;
 use mlua::{Lua, Table, Value};
 
 pub(super) const DEPTH_MAX: usize = 127;

@@ -17,7 +17,7 @@ use super::natives::{self, CHUNK_NAME};
 use super::source::{Source, compile_error};
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
-use crate::commands::types::blob;
+use crate::commands::views::blob;
 use crate::error::{CommandError, Outcome};
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value};
@@ -188,7 +188,7 @@ impl Interpreter {
         let ended: mlua::Result<(bool, Value)> = budget.start(lua).and_then(|()| {
             // Lift the memory limit for speed, because with one `mlua` makes a protected call for each
             // operation. The arguments of an ordinary entry cannot reach the limit.
-            if level::CAPACITY <= host.state.level && !args.clone().any(is_reference) {
+            if level::V5 <= host.state.level && !args.clone().any(is_reference) {
                 lua.set_memory_limit(0)?;
             }
             let keys =

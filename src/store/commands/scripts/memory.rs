@@ -11,7 +11,7 @@ use quorate_core::base::level;
 
 /// Runs `body` with the overdrafts of the group and of the user, if they are `granted`.
 pub(super) fn with_overdraft<R>(state: &mut State, granted: bool, body: impl FnOnce(&mut State) -> R) -> R {
-    if !granted || state.level < level::METERING {
+    if !granted || state.level < level::V4 {
         return body(state);
     }
     let set = |state: &mut State, memory_max, has_overdraft| {

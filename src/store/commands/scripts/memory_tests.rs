@@ -1,7 +1,7 @@
 //! Tests scripts in a store that has reached its memory limit, and the freeing of the chunks of large values
 //! that one log entry creates and then replaces.
 //!
-//! `GROUPS` is feature level 3, and `METERING` is 4.
+//! `V3` is feature level 3, and `V4` is 4.
 
 use super::sha1;
 use super::tests::{NOW, batch};
@@ -9,7 +9,7 @@ use crate::commands::execute;
 use crate::tests::support::{OPTIONS, apply_batch, store_at};
 use crate::transcript::{argv, render};
 use crate::{Keyspace, Store};
-use quorate_core::base::level::{GROUPS, METERING};
+use quorate_core::base::level::{V3, V4};
 use quorate_resp::Op;
 use quorate_resp::acl::encode_list;
 use quorate_resp::batch::{Reader, encode};
@@ -73,7 +73,7 @@ fn a_full_store_runs_scripts_by_the_rules_of_redis_and_grows_only_by_the_overdra
     let ways: [(Wrap, u32, &str); 4] =
         [(alone, 1, "OOM"), (in_transaction, 1, "OOM"), (named, 1, "OOM"), (with_quota, 0, "QUOTA")];
     for (way, (wrap, mib, code)) in ways.into_iter().enumerate() {
-        let mut store = full_store(METERING);
+        let mut store = full_store(V4);
         let mut ask = |argv: &[&str]| apply(&mut store, mib, wrap(batch(&[argv])));
         let (refused, stopped) =
             (&*format!("-{code} "), &*format!("-ERR the script failed after it had written: {code}"));
@@ -99,7 +99,7 @@ fn a_full_store_runs_scripts_by_the_rules_of_redis_and_grows_only_by_the_overdra
 
 #[test]
 fn a_full_store_refuses_all_scripts_at_level_3() {
-    let mut store = full_store(GROUPS);
+    let mut store = full_store(V3);
     let eval = batch(&[&["EVAL", RELEASE, "1", "lock"]]);
     for body in [in_transaction(eval.clone()), eval, batch(&[&["SCRIPT", "LOAD", RELEASE]])] {
         assert!(apply(&mut store, 1, body).contains("OOM "));
@@ -129,9 +129,9 @@ fn abandoned(level: u64, body: &[u8]) -> (u64, u64) {
 #[test]
 fn abandoned_chunks_are_packed_or_collected_within_the_entry() {
     for body in [scratch_loop(260), in_transaction(scratch_commands(260))] {
-        let (retired, held) = abandoned(GROUPS, &body);
+        let (retired, held) = abandoned(V3, &body);
         assert!(retired < 1 << 20 && held == 0, "{retired} {held}");
-        let (retired, held) = abandoned(METERING, &body);
+        let (retired, held) = abandoned(V4, &body);
         assert!(retired - held < 1 << 20 && 20 << 20 < held, "{retired} {held}");
     }
 }
@@ -142,7 +142,7 @@ fn abandoned_chunks_are_packed_or_collected_within_the_entry() {
 #[test]
 fn packing_leaves_the_same_state() {
     let digests = [scratch_loop(6500), scratch_commands(300)].map(|body| {
-        let mut store = store_at(GROUPS);
+        let mut store = store_at(V3);
         apply(&mut store, 0, body);
         store.check();
         quorate_core::base::hex::to_hex(&store.digest().0[..8])

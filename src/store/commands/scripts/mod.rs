@@ -168,10 +168,7 @@ fn is_too_full(state: &State, flags: Flags, args: Args<'_>) -> bool {
     // Enough for an `EVALSHA` with these arguments, so that a store that refuses the smallest write is full.
     let growth =
         || growth_max(64 + args.clone().map(<[u8]>::len).sum::<usize>(), 3 + args.clone().count(), None);
-    needs_memory
-        && level::METERING <= state.level
-        && state.entry.memory_max != 0
-        && state.is_full_by(growth())
+    needs_memory && level::V4 <= state.level && state.entry.memory_max != 0 && state.is_full_by(growth())
 }
 
 /// Compiles a new script, and charges for that.

@@ -92,7 +92,7 @@ impl Lease {
         if let Some(interpreter) = POOL.with_borrow_mut(|pool| pool.take_dedicated(&script)) {
             return Ok(Lease { interpreter, script, keeps_script: true });
         }
-        if script.level < level::CAPACITY {
+        if script.level < level::V5 {
             let interpreter = Box::new(Interpreter::compiling(state, budget, &script.source)?);
             return Ok(Lease { interpreter, script, keeps_script: true });
         }

@@ -2,12 +2,12 @@
 //!
 //! Each thread keeps a *pool* of interpreters. One is either dedicated to a script or, from feature level 5
 //! on, *blank*: it loads any script for one run. `pool::clear` empties the pool, and returns how many of each
-//! kind it had. `METERING` is feature level 4, and `CAPACITY` is 5.
+//! kind it had. `V4` is feature level 4, and `V5` is 5.
 
 use super::pool;
 use super::tests::ask;
 use crate::tests::support::{keyspace, store_at};
-use quorate_core::base::level::{CAPACITY, METERING};
+use quorate_core::base::level::{V4, V5};
 use std::rc::Rc;
 
 /// Scripts that leave traces in the Lua state. The flag says whether those can be undone.
@@ -48,7 +48,7 @@ const PROBE: &str = "
 fn no_result_and_no_count_of_steps_depends_on_earlier_runs() {
     let branches: String =
         (0..).zip(TRACES).map(|(at, (code, _))| format!("if ARGV[1] == '{at}' then {code} else")).collect();
-    for level in [METERING, CAPACITY] {
+    for level in [V4, V5] {
         let (script, mut store) = (format!("{branches} {PROBE} end"), store_at(level));
         ask(&mut store, &["SCRIPT", "LOAD", &script]);
         let mut run = |case: &str| {
@@ -75,7 +75,7 @@ fn a_blank_interpreter_keeps_no_trace_of_other_scripts() {
     let many_strings =
         format!("local t = {{{}}} return #t", String::from_iter((0..1500).map(|n| format!("'s{n}',"))));
     let others = TRACES.map(|(code, _)| code).into_iter().chain(["return bit.band(3, 6)", &many_strings]);
-    let mut store = store_at(CAPACITY);
+    let mut store = store_at(V5);
     let mut run = |script: &str| {
         ask(&mut store, &["SCRIPT", "LOAD", script]);
         (ask(&mut store, &["EVAL", script, "0", "x"]), keyspace(&mut store).state.entry.work)
@@ -93,7 +93,7 @@ fn a_blank_interpreter_keeps_no_trace_of_other_scripts() {
 
 #[test]
 fn scripts_in_rotation_stay_compiled_and_seldom_replace_each_other() {
-    let mut store = store_at(CAPACITY);
+    let mut store = store_at(V5);
     let mut round = || {
         for number in 0..400 {
             assert_eq!(ask(&mut store, &["EVAL", &format!("return {number}"), "0"]), format!(":{number}"));
@@ -109,7 +109,7 @@ fn scripts_in_rotation_stay_compiled_and_seldom_replace_each_other() {
 
 #[test]
 fn the_pool_is_bounded() {
-    let (mut store, padding) = (store_at(CAPACITY), "x".repeat(100_000));
+    let (mut store, padding) = (store_at(V5), "x".repeat(100_000));
     for number in 0..100 {
         assert_eq!(
             ask(&mut store, &["EVAL", &format!("return {number} --{padding}"), "0"]),

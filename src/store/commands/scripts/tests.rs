@@ -1,7 +1,7 @@
 //! Tests the sandbox of Lua scripts, their budgets of steps and memory, and that all replicas get equal
 //! results. `transcripts/scripts.txt` has the replies of Redis.
 //!
-//! `GROUPS` is feature level 3, and `METERING` is 4. In expected replies, `:1` is an integer, `"a"` a string,
+//! `V3` is feature level 3, and `V4` is 4. In expected replies, `:1` is an integer, `"a"` a string,
 //! `[...]` an array, and `-ERR` an error.
 
 use super::cache::SCRIPTS_MAX;
@@ -12,7 +12,7 @@ use crate::tests::transactions::{restore, snapshot};
 use crate::{Replies, Store};
 use quorate_core::base::Stamp;
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::level::{GROUPS, METERING};
+use quorate_core::base::level::{V3, V4};
 
 pub(super) const NOW: Stamp = Stamp(1_795_000_000_123);
 
@@ -26,7 +26,7 @@ pub(super) fn ask(store: &mut Store, argv: &[&str]) -> String {
 
 /// Runs a script in a new store at feature level 4, and returns its reply.
 pub(super) fn eval(script: &str) -> String {
-    eval_at(METERING, script)
+    eval_at(V4, script)
 }
 
 fn eval_at(level: u64, script: &str) -> String {
@@ -143,7 +143,7 @@ fn extreme_arguments_and_results_are_errors() {
     );
     let emptied = "local e = {} for i = 1, 6e4 do e[i] = 1 end for i = 1, 6e4 do e[i] = nil end \
                    local t = {map = e} for i = 1, 60 do t = {t, t} end return t";
-    assert!(eval_at(GROUPS, emptied).contains("repeats a map or set"));
+    assert!(eval_at(V3, emptied).contains("repeats a map or set"));
     assert!(eval(emptied).contains("its result exceeded its budget"));
     assert!(eval("return ('a'):rep(300):match(('a?'):rep(300))").contains("pattern too complex"));
     assert_eq!(eval("return (''):rep(2^40)"), "\"\"");
@@ -172,10 +172,10 @@ fn the_budgets_end_a_script_at_a_fixed_point() {
     let churn =
         "t['k' .. i % 999] = {('x'):rep(i % 5000) .. i, function() return i end} t['k' .. i % 777] = nil";
     let bodies = [churn, "t[i] = cjson.encode({i}):rep(300)"];
-    assert_eq!(bodies.map(|body| stopped_at(GROUPS, body)), ["\"19340\"", "\"11590\""]);
+    assert_eq!(bodies.map(|body| stopped_at(V3, body)), ["\"19340\"", "\"11590\""]);
     let by_address = "t[2^52 + i * (2^32 - 1)] = t[{}] or t[function() end] or i / 7 .. ''";
     assert_eq!(
-        [bodies[0], bodies[1], by_address].map(|body| stopped_at(METERING, body)),
+        [bodies[0], bodies[1], by_address].map(|body| stopped_at(V4, body)),
         ["\"21100\"", "\"14510\"", "\"7190\""]
     );
 }
@@ -256,7 +256,7 @@ fn compiling_counts() {
 #[test]
 fn the_level_decides_the_order_of_long_keys() {
     let script = "local t, s = {}, '' for i = 1, 9 do t[i .. ('x'):rep(69)] = i end for _, i in pairs(t) do s = s .. i end return s";
-    assert_eq!([eval_at(GROUPS, script), eval(script)], ["\"987654321\"", "\"231674589\""]);
+    assert_eq!([eval_at(V3, script), eval(script)], ["\"987654321\"", "\"231674589\""]);
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn unpack_returns_as_many_values_as_in_redis() {
     };
     assert_eq!(eval(&script(7999)), ":7999");
     assert!(eval(&script(8000)).contains("too many results to unpack"));
-    assert!(eval_at(GROUPS, &script(7998)).contains("too many results to unpack"));
+    assert!(eval_at(V3, &script(7998)).contains("too many results to unpack"));
 }
 
 #[test]

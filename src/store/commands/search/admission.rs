@@ -7,21 +7,24 @@
 //! Invariant: the accounts are complete and current when a write begins, and no bound in them decides a
 //! refusal. So all replicas decide alike.
 
-use super::account::{BYTES_PER_WORK, Cost, Stored, value_bytes};
-use super::arguments::{Parsed, limit};
-use super::containment::contain;
-use super::excess::{self, Allowance, INDEXED_BYTES_MAX};
-use super::prepare::Planned;
-use super::scan::Pass;
-use super::schema::{FieldKind, Schema};
-use super::source::from_hash;
-use super::{Budget, Savepoint, Search};
+use super::Savepoint;
+use crate::commands::indexes::account::{BYTES_PER_WORK, Cost, Stored, value_bytes};
+use crate::commands::indexes::arguments::{Parsed, limit};
+use crate::commands::indexes::containment::contain;
+use crate::commands::indexes::excess::{self, Allowance, INDEXED_BYTES_MAX};
+use crate::commands::indexes::preparation::Planned;
+use crate::commands::indexes::scan::Pass;
+use crate::commands::indexes::schema::{FieldKind, Schema};
+use crate::commands::indexes::source::from_hash;
+use crate::commands::indexes::{Budget, Search};
 use crate::commands::reply::Reply;
 use crate::commands::state::memory::Limit;
 use crate::commands::state::{State, eviction};
-use crate::commands::types::blob::Value;
-use crate::commands::types::hashes::{self, Hash};
-use crate::commands::types::json;
+use crate::commands::types::hashes::{self};
+use crate::commands::types::json::Indexing;
+use crate::commands::views::blob::Value;
+use crate::commands::views::hash::Hash;
+use crate::commands::views::json;
 use crate::commands::work::WORK_MAX;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::DIGITS_MAX;
@@ -34,7 +37,7 @@ use std::cell::LazyCell;
 
 /// The work of testing whether an index or a prefix concerns a record.
 const TEST_WORK: u64 = 16;
-/// The work of filling one byte of an index that has the charges of `level::CAPACITY`.
+/// The work of filling one byte of an index that has the charges of `level::V5`.
 const WORK_PER_BYTE: u64 = 2;
 /// The work of finding out that a JSON document is too large for an index.
 const REFUSAL_WORK: u64 = 4 * json::VISITS_MAX as u64;
@@ -172,7 +175,7 @@ pub(crate) fn admit_record(state: &State, from: &[u8], to: &[u8]) -> Outcome {
     })
 }
 
-pub(crate) const JSON_INDEXING: json::Indexing = json::Indexing { is_charged_for, admit: admit_json };
+pub(crate) const JSON_INDEXING: Indexing = Indexing { is_charged_for, admit: admit_json };
 
 /// Whether a write to this key must be admitted by an index.
 fn is_charged_for(state: &State, key: &[u8]) -> bool {
@@ -222,7 +225,7 @@ pub(super) fn admit_index(state: &mut State, name: &[u8], planned: &mut Planned,
             "OOM the index needs more than the {free} bytes that 'maxmemory' leaves; index fewer keys or fields, or raise the limit"
         )));
     }
-    if let Some(key) = account.excessive.iter().flatten().next().filter(|_| level::ATOMICITY <= state.level) {
+    if let Some(key) = account.excessive.iter().flatten().next().filter(|_| level::V6 <= state.level) {
         state.entry.work += WORK_MAX;
         return Err(excess::refusal(key, name));
     }
@@ -290,7 +293,7 @@ fn rewritten_bytes(table: &Table, schema: &Schema, hash: Hash<'_>, written: &Wri
     for field in &schema.fields {
         let (old, new) =
             (hash.get(&field.attribute.identifier), written.get(&field.attribute.identifier[..]));
-        old_len += old.map_or(0, |old| Value::of(old, level::GROUPS).len());
+        old_len += old.map_or(0, |old| Value::of(old, level::V3).len());
         let may_repair =
             new.is_some() && matches!(field.kind, FieldKind::Numeric | FieldKind::Geo | FieldKind::Vector(_));
         if INDEXED_BYTES_MAX < old_len
@@ -302,7 +305,7 @@ fn rewritten_bytes(table: &Table, schema: &Schema, hash: Hash<'_>, written: &Wri
             return u64::MAX;
         }
         bytes +=
-            new.copied().flatten().map_or(0, |new| value_bytes(schema, field, Value::of(new, level::GROUPS)));
+            new.copied().flatten().map_or(0, |new| value_bytes(schema, field, Value::of(new, level::V3)));
     }
     bytes
 }
@@ -329,7 +332,7 @@ impl Search {
     }
 
     /// Continues the scans for the accounts, up to the pass `last`. Returns true once they are complete.
-    pub(super) fn scan_accounts(&mut self, table: &mut Table, last: Pass, budget: &mut Budget) -> bool {
+    pub(crate) fn scan_accounts(&mut self, table: &mut Table, last: Pass, budget: &mut Budget) -> bool {
         self.charge_changes(table);
         while let Some(pass) = self.account_pass.filter(|pass| *pass <= last) {
             let is_complete = self.scan(table, Stamp::ZERO, (pass, None), budget);
@@ -354,7 +357,7 @@ impl Search {
         }
     }
 
-    pub(super) fn count_charges(&mut self, table: &mut Table) {
+    pub(crate) fn count_charges(&mut self, table: &mut Table) {
         let counted =
             self.indexes.values().filter_map(|index| index.account.as_ref()).map(|account| account.counted());
         [table.index_bytes, self.bounds] =

@@ -1,21 +1,17 @@
 //! Aliases: other names under which a search index can be read. An alias is stored among the index
 //! definitions, in the partition that owns the alias's name.
 
-use super::arguments::{error, quoted};
-use super::commands::{admit_definition, definition, definitions, put_definition, unknown_index};
-use super::partitions::MARKER;
+use super::commands::{admit_definition, definition, definitions, put_definition};
+use crate::commands::indexes::arguments::{error, quoted};
+use crate::commands::indexes::definition::{alias_target, unknown_index};
+use crate::commands::indexes::partitions::MARKER;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::system::acl::scope::check_index;
 use crate::error::{CommandError, Outcome};
 use quorate_resp::Op;
 use quorate_resp::acl::READ;
-use quorate_resp::batch::{Args, Reader, encode};
-
-/// The name of the index, if this is the definition of an alias.
-pub(crate) fn alias_target(definition: &[u8]) -> Option<&[u8]> {
-    Reader::new(definition).next().filter(|command| command.op == Op::FtAliasadd)?.args().nth(1)
-}
+use quorate_resp::batch::{Args, encode};
 
 /// The name of the index, if `name` is an alias.
 pub(super) fn resolve(state: &State, name: &[u8]) -> Option<Vec<u8>> {

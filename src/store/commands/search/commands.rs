@@ -9,17 +9,22 @@
 //! partition. Such a command has the special argument `MARKER` after the index's name, and a read then asks a
 //! `Question`. An index's *account* holds the bytes that it is charged against the memory limit.
 
-use super::account::Account;
 use super::admission::{admit_index, free_bytes};
-use super::arguments::{Arguments, Parsed, error, limit, quoted, unsupported};
-use super::containment::contain;
-use super::index::IndexUsage;
-use super::job::Job;
-use super::partitions::{MARKER, Question, spans_partitions};
-use super::prepare::Planned;
-use super::scan::Pass;
-use super::schema::{Schema, after_level_3_option};
-use super::{Budget, aliases, excess, info};
+use super::aliases;
+use crate::commands::indexes::account::Account;
+use crate::commands::indexes::arguments::{Arguments, Parsed, error, limit, quoted, unsupported};
+use crate::commands::indexes::containment::contain;
+use crate::commands::indexes::definition::{EXISTS, INTERNAL_ERROR, creating_arguments, unknown_index};
+use crate::commands::indexes::definition::{
+    FLAG_CHARGED, FLAG_COMPACT, FLAG_EXEMPT, FLAG_LEVEL_4, flags_of, schema_of, with_flags,
+};
+use crate::commands::indexes::index::IndexUsage;
+use crate::commands::indexes::job::Job;
+use crate::commands::indexes::partitions::{MARKER, Question, spans_partitions};
+use crate::commands::indexes::preparation::Planned;
+use crate::commands::indexes::scan::Pass;
+use crate::commands::indexes::schema::{Schema, after_level_3_option};
+use crate::commands::indexes::{Budget, excess, info};
 use crate::commands::reply::Reply;
 use crate::commands::state::{LocalCaches, State};
 use crate::commands::syntax;
@@ -34,7 +39,7 @@ use quorate_core::base::level;
 use quorate_resp::Op;
 use quorate_resp::acl::{READ, WRITE};
 use quorate_resp::batch::{self, Args, Frames};
-use quorate_resp::coordination::search::{LEVEL_3_OPTION, NEEDS_COORDINATOR};
+use quorate_resp::coordination::search::NEEDS_COORDINATOR;
 use quorate_resp::events::Class;
 
 /// The definitions are one record, which is hashed and saved in one step. Changing these limits needs a new feature level.
@@ -46,19 +51,6 @@ const DELETED_PER_STEP: usize = 256;
 /// The work of sorting the prefixes again, for each byte of the definitions.
 const DEFINITION_BYTE_WORK: u64 = 4;
 
-/// The index follows the rules of `level::METERING`.
-const FLAG_METERING: u8 = 0x10;
-/// The index counts against the memory limit. A restored replica needs to know that before it learns the feature level.
-const FLAG_CHARGED: u8 = 0x20;
-/// The index has the lower memory charges of `level::CAPACITY`.
-const FLAG_COMPACT: u8 = 0x40;
-/// The index has an account, but does not count against the memory limit, because it did not fit when
-/// charging began (`Account::is_exempt`).
-const FLAG_EXEMPT: u8 = 0x80;
-
-pub(super) const EXISTS: &str = "Index already exists";
-pub(super) const INTERNAL_ERROR: &str =
-    "the search failed with an internal error; see FT.INFO and the node's log";
 const SPANS_PARTITIONS: &str = "CROSSSLOT the index covers keys of other partitions; send the command to a node without MULTI or ONCE, \
                                 and give the index a name without a {hash tag}";
 
@@ -71,7 +63,7 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
     if op == Op::FtAliaslist {
         return aliases::list(state, name, reply);
     }
-    let is_current = level::METERING <= state.level;
+    let is_current = level::V4 <= state.level;
     let question = Question::of(rest.clone(), state.level).filter(|_| op.is_read());
     let op = if question == Some(Question::Info) { Op::FtInfo } else { op };
     let alias = op.is_read().then(|| aliases::resolve(state, name)).flatten();
@@ -192,16 +184,6 @@ pub(crate) fn creating_commands(table: &crate::table::Table) -> Vec<Vec<Vec<u8>>
     definitions.filter_map(|it| words(it.2)).collect()
 }
 
-/// The arguments that recreate a stored index or alias with the same meaning. They need feature level 6.
-pub(super) fn creating_arguments(definition: &[u8]) -> Vec<&[u8]> {
-    let mut words = Vec::from_iter(Frames::new(definition).flat_map(|frame| frame.args()));
-    let is_index = Frames::new(definition).any(|frame| frame.opcode == Op::FtCreate as u8);
-    if is_index && flags_of(definition) & FLAG_METERING == 0 {
-        words.insert(1, LEVEL_3_OPTION.as_bytes());
-    }
-    words
-}
-
 /// The definition after `FT.ALTER name [MARKER] (SCHEMA ADD field... | MARKER definition...)`. The second
 /// form replaces the whole definition, to bring a partition in line with the others.
 pub(super) fn altered(state: &State, args: Args<'_>) -> Parsed<Vec<u8>> {
@@ -217,7 +199,7 @@ pub(super) fn altered(state: &State, args: Args<'_>) -> Parsed<Vec<u8>> {
         [_, MARKER, whole @ ..] => [&[name], whole].concat(),
         [_, schema, add, fields @ ..] if is(schema, "SCHEMA") && is(add, "ADD") => {
             // Below level 6, the new definition gets the newest rules that accept it.
-            let kept = if level::ATOMICITY <= state.level {
+            let kept = if level::V6 <= state.level {
                 creating_arguments(old)
             } else {
                 Frames::new(old).flat_map(|it| it.args()).collect()
@@ -228,39 +210,13 @@ pub(super) fn altered(state: &State, args: Args<'_>) -> Parsed<Vec<u8>> {
     };
     let new = batch::encode(Op::FtCreate, &new);
     // A new field must not put the existing ones under the rules of level 3.
-    if syntax::accepts_level_3(state.level) && level::METERING <= index.schema.level && words[1] != MARKER {
+    if syntax::accepts_level_3(state.level) && level::V4 <= index.schema.level && words[1] != MARKER {
         for mut args in Frames::new(&new).map(|frame| frame.args()) {
             args.next();
-            Schema::parse_by(args, level::METERING, true)?;
+            Schema::parse_by(args, level::V4, true)?;
         }
     }
     Ok(new)
-}
-
-pub(super) fn unknown_index(name: &[u8]) -> CommandError {
-    error(format_args!("Unknown index name {}: no such index", quoted(name)))
-}
-
-/// Parses a stored definition, by the rules that its flags name. `None` for an alias.
-pub(super) fn schema_of(definition: &[u8]) -> Option<Schema> {
-    let frame = Frames::new(definition).next().filter(|frame| frame.opcode == Op::FtCreate as u8)?;
-    let mut args = frame.args();
-    args.next();
-    let level = if frame.flags & FLAG_METERING == 0 { level::GROUPS } else { level::METERING };
-    let mut schema = Schema::parse_by(args, level, frame.flags & FLAG_COMPACT != 0).ok()?;
-    let hash = blake3::hash(&with_flags(definition, frame.flags & FLAG_METERING));
-    (schema.definition, schema.id) = (definition.into(), *hash.as_bytes().first_chunk()?);
-    Some(schema)
-}
-
-fn flags_of(definition: &[u8]) -> u8 {
-    Frames::new(definition).next().map_or(0, |frame| frame.flags)
-}
-
-fn with_flags(definition: &[u8], flags: u8) -> Vec<u8> {
-    let mut out = Vec::new();
-    batch::write(&mut out, Op::FtCreate, flags, Frames::new(definition).flat_map(|frame| frame.args()));
-    out
 }
 
 fn account_of(schema: &Schema) -> Option<Account> {
@@ -326,14 +282,14 @@ fn add_flags(state: &mut State, name: &[u8], flags: u8) {
     (search.account_pass, search.is_building) = (Some(Pass::Charges), true);
 }
 
-/// Starts charging the indexes that were created below `level::METERING` against the memory limit.
+/// Starts charging the indexes that were created below `level::V4` against the memory limit.
 pub(super) fn begin_charging(state: &mut State) {
     let names = Vec::from_iter(state.local.search.indexes.keys().cloned());
     names.iter().for_each(|name| add_flags(state, name, FLAG_CHARGED));
     state.local.search.follow_indexes(&mut state.table);
 }
 
-/// Switches all indexes to the memory charges of `level::CAPACITY`. An index that was not charged before
+/// Switches all indexes to the memory charges of `level::V5`. An index that was not charged before
 /// counts against the limit only if it takes at most half of the free memory.
 pub(super) fn lower_charges(state: &mut State) {
     let old = state.local.search.indexes.iter().filter(|(_, index)| !index.schema.is_compact);
@@ -371,7 +327,7 @@ pub(super) fn lower_charges(state: &mut State) {
 
 fn definitions_changed(state: &mut State) {
     state.local.search.follow_indexes(&mut state.table);
-    if level::METERING <= state.level {
+    if level::V4 <= state.level {
         state.entry.work += DEFINITION_BYTE_WORK * definitions(state).map_or(0, Fields::weight);
     }
 }
@@ -381,7 +337,7 @@ fn complete(state: &mut State, name: &[u8]) -> Parsed<()> {
     let State { local: LocalCaches { search, .. }, table, now, level, .. } = state;
     let index = search.indexes.get_mut(name).ok_or_else(|| unknown_index(name))?;
     index.usage = IndexUsage::Used;
-    if level::ATOMICITY <= *level {
+    if level::V6 <= *level {
         index.raise_limit(table);
     }
     while !search.refresh(table, *now, &mut Budget::blocking()) {
@@ -407,11 +363,11 @@ fn check_fences(state: &State, schema: &Schema) -> Outcome {
 fn create(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (mut definition, mut options) = (Vec::new(), args.clone());
     let name = options.next().unwrap_or_default();
-    let (schema, is_charged) = (Schema::parse(options.clone(), state.level), level::METERING <= state.level);
-    let compact = if level::CAPACITY <= state.level { FLAG_COMPACT } else { 0 };
+    let (schema, is_charged) = (Schema::parse(options.clone(), state.level), level::V4 <= state.level);
+    let compact = if level::V5 <= state.level { FLAG_COMPACT } else { 0 };
     let flags = compact
         | match &schema {
-            Ok(schema) if level::METERING <= schema.level => FLAG_METERING | FLAG_CHARGED,
+            Ok(schema) if level::V4 <= schema.level => FLAG_LEVEL_4 | FLAG_CHARGED,
             _ if is_charged => FLAG_CHARGED,
             _ => 0,
         };
@@ -524,7 +480,7 @@ pub(crate) fn work_step(state: &mut State) {
 }
 
 fn list(state: &State, reply: &mut Reply<'_>) {
-    let (op, is_current) = (Op::FtList, level::METERING <= state.level);
+    let (op, is_current) = (Op::FtList, level::V4 <= state.level);
     let readable = state
         .local
         .search

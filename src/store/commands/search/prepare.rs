@@ -7,28 +7,25 @@
 //! The prepared results are only a cache. A command whose job is missing or outdated does the work itself,
 //! and gives the same reply.
 
-use super::account::{Account, Stored};
 use super::admission::free_bytes;
-use super::containment::contain;
-use super::cost::BATCH_WORK_MAX;
-use super::coverage::Coverage;
-use super::index::{Index, IndexUsage};
-use super::job::Job;
-use super::partitions::Question;
-use super::request::RESULTS_MAX;
-use super::scan::{Pass, Scan};
-use super::schema::Schema;
-use super::{Budget, Search};
+use crate::commands::indexes::containment::contain;
+use crate::commands::indexes::cost::BATCH_WORK_MAX;
+use crate::commands::indexes::index::{Index, IndexUsage};
+use crate::commands::indexes::job::Job;
+use crate::commands::indexes::partitions::Question;
+use crate::commands::indexes::preparation::{Planned, Preparation, Task};
+use crate::commands::indexes::request::RESULTS_MAX;
+use crate::commands::indexes::scan::Pass;
+use crate::commands::indexes::schema::Schema;
+use crate::commands::indexes::{Budget, Search};
 use crate::commands::state::State;
 use crate::commands::types::upload;
 use crate::table::Table;
-use crate::table::read_ahead::ReadAhead;
 use crate::values::Readiness;
-use quorate_core::base::{SortedMap, SortedSet, Stamp, level};
+use quorate_core::base::{SortedSet, level};
 use quorate_resp::Op;
 use quorate_resp::batch::{self, Args, Frames};
 use quorate_resp::named::Name;
-use std::sync::Arc;
 
 /// An entry waits while the indexes have more changed keys than this to read.
 const BACKLOG_MAX: usize = 1024;
@@ -67,89 +64,6 @@ pub struct Prepared {
     pub spent_bytes: usize,
 }
 
-/// The progress of preparing one batch.
-#[derive(Default)]
-pub(super) struct Preparation {
-    /// The commands of the batch that need an index. Those before `next` are done.
-    tasks: Vec<Task>,
-    next: usize,
-    /// The number of hits that the tasks' jobs hold.
-    hit_count: usize,
-    /// The total work of the tasks' jobs. Beyond its limit, the searches of an entry are refused.
-    work: u64,
-    /// Whether the batch needs further steps.
-    is_running: bool,
-    /// Whether an `FT.INFO` has stopped waiting for its index, and will report the progress instead.
-    shows_progress: bool,
-    /// The address of the batch.
-    address: usize,
-}
-
-/// The memory account of an index that the next entry will create. It is computed in advance, and tracks
-/// changed keys like the accounts of existing indexes.
-pub(crate) struct Planned {
-    /// The `FT.CREATE`, as in a batch.
-    command: Vec<u8>,
-    /// Holds one index, which has an account but no contents.
-    indexes: SortedMap<Box<[u8]>, Index>,
-    coverage: Coverage,
-    reads: [ReadAhead; 3],
-}
-
-impl Planned {
-    pub(super) fn new(command: Vec<u8>, schema: Schema) -> Planned {
-        let (coverage, mut account) =
-            (Coverage::new([(&[][..], &schema.prefixes[..])].into_iter()), Account::new(&schema, false));
-        account.excessive = Some(Default::default());
-        let indexes = SortedMap::from_iter([(Box::default(), Index::new(0, schema.into(), Some(account)))]);
-        Planned { command, indexes, coverage, reads: Default::default() }
-    }
-
-    pub(super) fn schema(&self) -> &Arc<Schema> {
-        &self.indexes[&[][..]].schema
-    }
-
-    pub(super) fn account(&self) -> &Account {
-        self.indexes[&[][..]].account.as_ref().expect("it has one")
-    }
-
-    pub(super) fn into_account(self) -> Account {
-        let mut account = self.indexes.into_values().find_map(|index| index.account).expect("it has one");
-        account.excessive = None;
-        account
-    }
-
-    /// Updates the account for a changed key.
-    pub(super) fn charge(&mut self, key: &[u8], stored: &Stored<'_>) {
-        for index in self.indexes.values_mut().filter(|_| self.coverage.of(key).next().is_some()) {
-            let account = index.account.as_mut().expect("it has one");
-            account.set(key, stored.cost(&index.schema, key));
-            account.note_excess(&index.schema, key, stored);
-        }
-    }
-
-    /// Continues a scan of the keys. Returns `None` once the scan is complete.
-    fn scan(&mut self, table: &mut Table, pass: Pass, budget: &mut Budget) -> Option<Readiness> {
-        let Planned { indexes, coverage, reads, .. } = self;
-        let readiness = Scan { indexes, coverage, reads, table, now: Stamp::ZERO }.run(pass, None, budget);
-        table.drop_loaded();
-        pass.position(&indexes[&[][..]], table).map(|_| readiness)
-    }
-
-    pub(super) fn complete(&mut self, table: &mut Table, pass: Pass) {
-        while self.scan(table, pass, &mut Budget::blocking()).is_some() {}
-    }
-}
-
-struct Task {
-    op: Op,
-    /// The command, as in a batch.
-    command: Vec<u8>,
-    job: Option<Job>,
-    /// The nanoseconds spent on this task so far.
-    spent: usize,
-}
-
 impl Task {
     fn args(&self) -> Args<'_> {
         Frames::new(&self.command).next().expect("a task has a command").args()
@@ -162,7 +76,7 @@ impl Task {
             .next()
             .is_some_and(|name| self.op == Op::FtAlter || !state.local.search.indexes.contains_key(name));
         if is_new
-            && level::METERING <= state.level
+            && level::V4 <= state.level
             && state.local.search.planned.is_none()
             && let Ok(schema) = Schema::parse(args, state.level)
         {
@@ -269,7 +183,7 @@ impl Preparation {
                 Op::Exec if 0 < wrappers => {
                     let inner = args.nth(1).unwrap_or_default();
                     // Any read can stop its transaction, so every replica runs it.
-                    self.add_all(state, inner, has_replies || level::ATOMICITY <= state.level, wrappers - 1);
+                    self.add_all(state, inner, has_replies || level::V6 <= state.level, wrappers - 1);
                 }
                 // Each upload is read only once, as it runs only once. That bounds the bytes that are read
                 // here.
@@ -316,7 +230,7 @@ impl Preparation {
         let is_exact = kind != BatchKind::Read || state.local.search.is_compared;
         while let Some(task) = self.tasks.get_mut(self.next) {
             let has_space = self.hit_count < RESULTS_MAX && self.work < BATCH_WORK_MAX;
-            let may_give_up = task.op == Op::FtInfo && !is_exact && level::CAPACITY <= state.level;
+            let may_give_up = task.op == Op::FtInfo && !is_exact && level::V5 <= state.level;
             let (before, gives_up) = (budget.spent, may_give_up && INFO_WORK_MAX < task.spent);
             self.shows_progress |= gives_up;
             if !gives_up && (budget.is_spent() || !task.step(state, has_space.then_some(is_exact), budget)) {

@@ -42,7 +42,7 @@ impl Limit {
     #[inline(always)]
     pub fn free(self, level: u64) -> u64 {
         let free = self.bytes.saturating_sub(self.used);
-        let reserves = 0 < self.reserved.unused && level::METERING <= level && self.covers_models();
+        let reserves = 0 < self.reserved.unused && level::V4 <= level && self.covers_models();
         if reserves { free.saturating_sub(self.reserved.unused) } else { free }
     }
 }
@@ -50,7 +50,7 @@ impl Limit {
 /// Admits a command that is allowed in a full store, unless its `growth` bytes would exceed the limit plus
 /// the margin.
 pub(crate) fn admit_within_margin(state: &State, growth: u64) -> Outcome {
-    if growth == 0 || state.entry.memory_max == 0 || state.level < level::METERING {
+    if growth == 0 || state.entry.memory_max == 0 || state.level < level::V4 {
         return Ok(());
     }
     // Uploads do not count, because they have their own limit and expire by themselves.

@@ -1,20 +1,24 @@
 //! What commands work on: the records, the context of the running entry, and the replica's local caches.
 //!
-//! - `access` and `quota` describe the running command's user, and `share` the keys that the group owns.
+//! - `access` and `quota` describe the running command's user.
 //! - `memory` and `eviction` decide whether a write fits. `atomic`, `scripts` and `replay` hold the state of
 //!   the running transaction or script.
+//! - `crdt`, `model` and `resize` hold what later layers keep between entries.
 //!
 //! A *hidden* record is one that clients do not see. *Logical* bytes are the accounted size of records, which
 //! is equal on all replicas. A *stub* is a record whose value is only on disk.
 
 pub(crate) mod access;
 pub(crate) mod atomic;
+pub(crate) mod builder;
+pub(crate) mod crdt;
 pub(crate) mod eviction;
 pub(crate) mod memory;
+pub(crate) mod model;
 pub(crate) mod quota;
 pub(crate) mod replay;
+pub(crate) mod resize;
 pub(crate) mod scripts;
-pub(crate) mod share;
 
 use super::reply::Reserve;
 use crate::error::CommandError;
@@ -47,13 +51,13 @@ pub(crate) struct State {
     /// The catalog, and the key prefixes that the group refuses because other classes own them.
     pub routing: Routing,
     /// The keys that the group owns, if not all. It follows from the group's class.
-    pub share: Option<share::Share>,
+    pub share: Option<super::views::share::Share>,
     /// The timestamp of the last applied entry. A record is invisible once this has reached its deadline.
     pub now: Stamp,
     /// The feature level in force. The applier supplies it with each batch.
     pub level: u64,
     /// The CRDT state, if the group is eventually consistent.
-    pub crdt: Option<Box<super::types::crdt::Replica>>,
+    pub crdt: Option<Box<crdt::Replica>>,
     /// Whether a resize has yet to fill the group.
     pub is_importing: bool,
     pub entry: EntryContext,
@@ -104,11 +108,11 @@ pub(crate) struct LocalCaches {
     /// could cause to be undone.
     pub original_scripts: Option<scripts::Original>,
     /// The contents of the indexes.
-    pub search: super::search::Search,
+    pub search: super::indexes::Search,
     /// The aggregation of a model's training round that is in progress.
-    pub models: super::types::model::Progress,
+    pub models: model::Progress,
     /// Set while this replica copies the group for a resize.
-    pub source: Option<Box<super::resize::source::Source>>,
+    pub source: Option<Box<resize::Source>>,
     /// The events that have not been passed to the front ends yet.
     pub events: Events,
     pub statistics: super::statistics::Statistics,
@@ -233,9 +237,9 @@ impl State {
     #[inline(always)]
     pub fn growth(&self, command: &Command<'_>) -> u64 {
         match command.op {
-            op if may_pass_limit(op, command.args()) && level::METERING <= self.level => 0,
+            op if may_pass_limit(op, command.args()) && level::V4 <= self.level => 0,
             // An eventual group stores the key again with each element.
-            Op::Sadd | Op::Hset | Op::Hmset if self.crdt.is_some() && level::METERING <= self.level => {
+            Op::Sadd | Op::Hset | Op::Hmset if self.crdt.is_some() && level::V4 <= self.level => {
                 command.growth()
                     + (command.args().next().map_or(0, <[u8]>::len) * command.argument_count()) as u64
             }
@@ -257,7 +261,7 @@ impl State {
     /// The error of a command that `find_limit` has refused. While the nodes are out of memory, no quota would let it run.
     #[cold]
     pub fn out_of_memory(&self) -> CommandError {
-        let names_setting = self.entry.is_full && level::ATOMICITY <= self.level;
+        let names_setting = self.entry.is_full && level::V6 <= self.level;
         if names_setting { CommandError::OutOfRam } else { CommandError::OutOfMemory }
     }
     /// Returns the first limit for which `refuses` is true: the group's limit, which must not be 0, or the

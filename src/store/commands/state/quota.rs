@@ -6,7 +6,7 @@
 
 use super::State;
 use super::memory::{Limit, overdrawn, running_chunks};
-use super::share::Share;
+use crate::commands::views::share::Share;
 use crate::error::{CommandError, Outcome};
 use quorate_core::machine::Replies;
 use quorate_resp::acl::{Quota, User};

@@ -24,7 +24,7 @@ fn get(state: &State) -> u64 {
 
 /// Adds the amount of a transaction that commits.
 pub(crate) fn add(state: &mut State, amount: u64) {
-    if amount != 0 && level::ATOMICITY <= state.level {
+    if amount != 0 && level::V6 <= state.level {
         let (key, balance) = (key(), get(state).wrapping_add(amount));
         state.put_string(state.table.place(&key), &key, &balance.to_le_bytes(), Stamp::ZERO);
     }
@@ -33,7 +33,7 @@ pub(crate) fn add(state: &mut State, amount: u64) {
 /// Begins the reply with the balance, if the command asks for it.
 #[inline]
 pub(crate) fn report(state: &State, command: &Command<'_>, reply: &mut Reply<'_>) {
-    if command.flags & FLAG_BALANCE != 0 && can_report(command.op) && level::ATOMICITY <= state.level {
+    if command.flags & FLAG_BALANCE != 0 && can_report(command.op) && level::V6 <= state.level {
         reply.raw(&header(get(state)));
     }
 }

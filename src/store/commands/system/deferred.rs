@@ -18,7 +18,7 @@ pub(crate) mod inherited;
 use super::{acl, named};
 use crate::commands::reply::{Reply, write_error};
 use crate::commands::state::{Executor, State};
-use crate::commands::types::hashes::Hash;
+use crate::commands::views::hash::Hash;
 use crate::commands::work;
 use crate::error::{CommandError, Outcome};
 use crate::table::collection::{self, Reader};
@@ -123,8 +123,8 @@ pub(crate) fn run(
     let scope = batch::Reader::new(commands).nth(1).filter(|scope| scope.op == Op::Scope);
     // Older replicas cannot read a command of a later feature level. Earlier releases did not check this, so
     // the commands that they accepted must keep their results.
-    let is_known = |inner: &Command<'_>| inner.op.level() <= state.level.max(level::METERING);
-    let header = header.filter(|header| header.origin.is_none() || level::ATOMICITY <= state.level);
+    let is_known = |inner: &Command<'_>| inner.op.level() <= state.level.max(level::V4);
+    let header = header.filter(|header| header.origin.is_none() || level::V6 <= state.level);
     let write = header.zip(deferred::command_of(commands).filter(is_known));
     let result = write.map(|(header, inner)| match acl::author::admit(state, command) {
         Ok(()) => run_once(state, &header, &inner.as_op(inner.op, FLAG_RESP3), scope, execute),
@@ -151,7 +151,7 @@ fn run_once(
     if let Some(origin) = header.origin {
         return inherited::run_once(state, origin, header, command, scope, execute);
     }
-    let is_handed_over = level::CAPACITY <= state.level && header.min_pending & HANDED_OVER != 0;
+    let is_handed_over = level::V5 <= state.level && header.min_pending & HANDED_OVER != 0;
     let (node, name) = (sender_of(state.group, state.entry.origin.node), header.sequence.to_be_bytes());
     let key = if is_handed_over { former_key(header.queue) } else { position_key(node.0) };
     // The removed node may have submitted the write itself, without hearing the result.
@@ -169,7 +169,7 @@ fn run_once(
         // Another node had this position before, and its queue may still be submitted. So keep that queue's
         // last sequence number.
         let is_known = last_of(state, &former_key(queue)).is_some_and(|(known, _)| known == queue);
-        if level::CAPACITY <= state.level && !is_handed_over && !is_known {
+        if level::V5 <= state.level && !is_handed_over && !is_known {
             state.remove(&former_key(queue));
             put_last(state, &former_key(queue), queue, last);
         }
@@ -253,7 +253,7 @@ fn attempt(
 fn charged_version(state: &mut State, key: &[u8]) -> Result<u64, CommandError> {
     work::admit_measured(state)?;
     let version = version(state, key)?;
-    if level::METERING <= state.level {
+    if level::V4 <= state.level {
         state.entry.work += state.look(key).map_or(0, |record| record.size());
     }
     Ok(version)

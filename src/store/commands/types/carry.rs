@@ -9,9 +9,11 @@
 //! A collection consists of ordered trees of entries, and a rank is an index within a tree. A *splice* is a
 //! frame that edits an existing key instead of replacing it.
 
-use super::blob::{self, Builder, Value};
+use super::blob::{self};
 use super::collection::editor::Editor;
 use crate::commands::state::State;
+use crate::commands::state::builder::Builder;
+use crate::commands::views::blob::Value;
 use crate::error::CommandError;
 use crate::table::Table;
 use crate::table::chunks::{PREFIX, UPLOAD};

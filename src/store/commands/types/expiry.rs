@@ -35,13 +35,13 @@ impl Unit {
 
     /// Whether this option may follow an `earlier` one of the same command. From feature level 2 on, the same unit may be repeated.
     pub fn may_follow(self, earlier: Option<(Unit, &[u8])>, level: u64) -> bool {
-        earlier.is_none_or(|(unit, _)| unit == self && level::TRANSACTIONS <= level)
+        earlier.is_none_or(|(unit, _)| unit == self && level::V2 <= level)
     }
 
     /// Converts `number` of this unit to milliseconds since the Unix epoch, which may be negative. Returns
     /// `None` on overflow, and at feature level 1 also for `i64::MAX`.
     fn moment(self, number: i64, now: Stamp, level: u64) -> Option<i64> {
-        self.since_epoch(number, now).filter(|moment| *moment < i64::MAX || level::TRANSACTIONS <= level)
+        self.since_epoch(number, now).filter(|moment| *moment < i64::MAX || level::V2 <= level)
     }
     /// Converts `number` to milliseconds since the Unix epoch. `None` if that overflows.
     pub fn since_epoch(self, number: i64, now: Stamp) -> Option<i64> {

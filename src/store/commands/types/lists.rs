@@ -1,13 +1,13 @@
 //! Commands on lists. A list is a collection (see `collection`) with one tree, whose entries have no keys and
 //! are found by their index, or rank.
 
-use super::blob::Value;
 use super::collection::args::{self, MultiPop, is, is_second, or_unlimited};
 use super::collection::editor::Editor;
 use super::collection::pass::{self, Marks, Span, Subject};
 use super::strings::next;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
+use crate::commands::views::blob::Value;
 use crate::commands::work;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;

@@ -9,13 +9,14 @@
 //! returned stay below the cursor.
 
 use super::collection::pass::{self, Marks, Span, Subject};
-use super::hashes::deadlines::Expiring;
-use super::hashes::{self, Hash};
+use super::hashes::{self};
 use super::sorted_sets::score;
 use super::strings::next;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::state::access::is_listed;
+use crate::commands::views::hash::Expiring;
+use crate::commands::views::hash::Hash;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::{DIGITS_MAX, decimal, integer};
 use crate::table::collection::{Key, Type};
@@ -53,7 +54,7 @@ impl<'a> Options<'a> {
     fn parse(mut args: Args<'a>, of_keys: bool, level: u64) -> Result<Options<'a>, CommandError> {
         let mut options = Options::new();
         while let Some(option) = args.next() {
-            if level::TRANSACTIONS <= level && option.eq_ignore_ascii_case(b"NOVALUES") {
+            if level::V2 <= level && option.eq_ignore_ascii_case(b"NOVALUES") {
                 if of_keys {
                     return Err(CommandError::NoValuesInScan);
                 }
@@ -110,7 +111,7 @@ pub(crate) fn scan(state: &State, database: u8, mut args: Args<'_>, reply: &mut 
     let start = parse_cursor(next(&mut args)?)?;
     let options = Options::parse(args, true, state.level)?;
     let (table, count) = (&state.table, state.table.bucket_count());
-    let has_parts = level::METERING <= state.level;
+    let has_parts = level::V4 <= state.level;
     let mut part = u8::try_from(start >> PART_SHIFT).ok().filter(|_| has_parts).unwrap_or(0);
     let start = start - (usize::from(part) << PART_SHIFT);
     let (mut records, mut end) = (Vec::new(), start.min(count));

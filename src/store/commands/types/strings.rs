@@ -1,10 +1,12 @@
 //! Commands on strings.
 
-use super::blob::{self, Builder, CHUNK_BYTES, Value};
+use super::blob::{self, CHUNK_BYTES};
 use super::expiry::Unit;
 use super::floats::Float;
 use crate::commands::reply::Reply;
+use crate::commands::state::builder::Builder;
 use crate::commands::state::{State, as_string};
+use crate::commands::views::blob::Value;
 use crate::commands::work;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::{DIGITS_MAX, decimal, integer, parse_i64};
@@ -45,7 +47,7 @@ struct SetOptions<'a> {
 impl<'a> SetOptions<'a> {
     /// From feature level 2 on, as in Redis, an option may be repeated (the last counts), and NX or XX may follow IFEQ.
     fn parse(mut args: Args<'a>, level: u64) -> Result<SetOptions<'a>, CommandError> {
-        let (mut options, is_strict) = (SetOptions::default(), level < level::TRANSACTIONS);
+        let (mut options, is_strict) = (SetOptions::default(), level < level::V2);
         while let Some(option) = args.next() {
             let conditional = options.only_if_absent
                 || options.only_if_present
@@ -282,13 +284,13 @@ fn overwrite(
     }
     let start = offset.unwrap_or(len);
     let end = start.saturating_add(new.len());
-    if level < level::GROUPS && VALUE_BYTES_MAX < end {
+    if level < level::V3 && VALUE_BYTES_MAX < end {
         return Err(CommandError::TooLong);
     } else if LARGE_VALUE_BYTES_MAX < end {
         return Err(CommandError::ValueTooLong { len: end as u64, limit: LARGE_VALUE_BYTES_MAX });
     }
     if let (Value::Inline(bytes), Value::Inline(_)) = (old, new)
-        && (level < level::GROUPS || end <= BULK_BYTES_MAX && !becomes_reference(bytes, start, patch))
+        && (level < level::V3 || end <= BULK_BYTES_MAX && !becomes_reference(bytes, start, patch))
     {
         if stored.is_none() {
             state.table.insert(place, Record::string(place.mark, key, &[], Stamp::ZERO));

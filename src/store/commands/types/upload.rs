@@ -67,7 +67,7 @@ fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outco
     // accepts. The command is not known before `STAGED`.
     let allowance =
         STAGED_COMMAND_BYTES_MAX as u64 + state.table.timers().reserved().unused.min(state.entry.memory_max);
-    let is_allowed = level::METERING <= state.level && state.table.blobs().staged_bytes() < allowance;
+    let is_allowed = level::V4 <= state.level && state.table.blobs().staged_bytes() < allowance;
     let is_full = || match state.entry.eviction.checks_fit {
         true => allowance + state.entry.eviction.bytes < state.table.blobs().staged_bytes(),
         false => state.is_full_by(bytes.len() as u64 + CHUNK_OVERHEAD),
@@ -158,7 +158,7 @@ fn take(state: &State, mut args: Args<'_>) -> Result<(Vec<u8>, u64), CommandErro
     let whole = Reference::parse(&parts).unwrap_or_default().whole();
     // Each chunk may be used only once, which holds for all uploads of a correct front end. By repeating
     // chunks, a short entry could stand for a command of any size.
-    let unused = if level::METERING <= state.level { upload.len() } else { usize::MAX };
+    let unused = if level::V4 <= state.level { upload.len() } else { usize::MAX };
     let mut unused = unused.checked_sub(whole.len).ok_or(CommandError::Syntax)?;
     let mut body = blob::pieces(&state.table, whole).ok_or(CommandError::UploadLost)?.concat();
     let mut values = Vec::new();

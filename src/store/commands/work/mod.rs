@@ -80,7 +80,7 @@ pub(crate) fn admit_metered(state: &State) -> Outcome {
 #[inline]
 pub(crate) fn end(state: &mut State, op: Op, before: u64) {
     let (measured, paid) = (state.entry.measured.take(), state.entry.work.saturating_sub(before));
-    if FREE_BYTES_MAX < measured.max(paid) && level::METERING <= state.level {
+    if FREE_BYTES_MAX < measured.max(paid) && level::V4 <= state.level {
         let most = if Cost::of(op) == Cost::Metered { COMMAND_WORK_MAX.max(paid) } else { COMMAND_WORK_MAX };
         state.entry.work = before + measured.max(paid).min(most);
     }
@@ -88,7 +88,7 @@ pub(crate) fn end(state: &mut State, op: Op, before: u64) {
 
 /// Fails if the entry has done too much work for another command whose work is measured.
 pub(crate) fn admit_measured(state: &State) -> Outcome {
-    if state.entry.work < MEASURED_MAX || state.level < level::METERING {
+    if state.entry.work < MEASURED_MAX || state.level < level::V4 {
         return Ok(());
     }
     Err(CommandError::limit(format!(
@@ -98,7 +98,7 @@ pub(crate) fn admit_measured(state: &State) -> Outcome {
 
 /// Fails if a command would handle a name of `len` bytes so many times that it alone passes the limit.
 pub(crate) fn admit_repeated_name(state: &State, len: usize, times: usize) -> Outcome {
-    if len as u64 * times as u64 <= MEASURED_MAX || state.level < level::METERING {
+    if len as u64 * times as u64 <= MEASURED_MAX || state.level < level::V4 {
         return Ok(());
     }
     Err(CommandError::limit(format!(

@@ -108,7 +108,7 @@ impl Keyspace {
     /// Answers a batch of transaction messages, or runs a batch of commands unless their keys are locked.
     #[inline(never)]
     fn run_beside_parts(&mut self, batch: &[u8], is_entry: bool, mut replies: Option<&mut Replies>) {
-        if self.state.level < level::METERING || batch.is_empty() || self.state.crdt.is_some() {
+        if self.state.level < level::V4 || batch.is_empty() || self.state.crdt.is_some() {
             return self.run(batch, is_entry, replies);
         }
         if batch.first() != Some(&OPCODE) {
@@ -116,8 +116,8 @@ impl Keyspace {
         }
         let (has_queue, mut has_changes) = (self.has_queue(), false);
         let last_verb = match self.state.level {
-            level::ATOMICITY.. => Verb::Discard,
-            level::CAPACITY => Verb::Confirm,
+            level::V6.. => Verb::Discard,
+            level::V5 => Verb::Confirm,
             _ => Verb::Script,
         };
         for frame in Frames::new(batch) {
@@ -159,7 +159,7 @@ impl Keyspace {
 
     /// Whether the feature level has the lock queue (`queue`).
     fn has_queue(&self) -> bool {
-        level::CAPACITY <= self.state.level
+        level::V5 <= self.state.level
     }
 
     /// The node or the native client that has submitted the entry.
@@ -252,7 +252,7 @@ impl Keyspace {
             *bytes = self.run_one(Mode::Check, bytes);
             bytes != b"+OK\r\n"
         });
-        if verdicts.is_empty() && level::ATOMICITY <= self.state.level {
+        if verdicts.is_empty() && level::V6 <= self.state.level {
             verdicts = self.rehearse_share(id);
         }
         let write = |out: &mut Writer<'_>| {
@@ -337,7 +337,7 @@ impl Keyspace {
             self.run_as(Mode::Admitted, commands, (is_recorded || is_answered).then_some(&mut made));
             Status::Ok.reply(made.ends.len(), &made.bytes)
         } else {
-            let is_tentative = message.is_tentative && level::ATOMICITY <= self.state.level;
+            let is_tentative = message.is_tentative && level::V6 <= self.state.level;
             let reply = if is_tentative { self.run_tentative_step(message) } else { self.run_step(message) };
             if open.terms.locks.as_slice().contains(&UNDECLARED) {
                 open.terms = Terms::load(&self.state, &id);

@@ -20,7 +20,7 @@ const REFUSAL_STEP: u32 = 0;
 impl Keyspace {
     /// The other parts with locks that exclude those of `own`.
     fn rivals<'a>(&'a self, id: &'a Id, own: &'a Open) -> impl Iterator<Item = (&'a Id, &'a Open)> {
-        let is_shared = own.terms.is_barrier && level::ATOMICITY <= self.state.level;
+        let is_shared = own.terms.is_barrier && level::V6 <= self.state.level;
         let excludes = move |other: &Open| {
             !(is_shared && other.terms.is_barrier) && self.is_excluded(own.terms.locks.as_slice(), other)
         };

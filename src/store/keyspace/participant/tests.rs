@@ -3,7 +3,7 @@
 //!
 //! The test plays the coordinator. `Prepare` and `Enqueue` ask for a part's locks, `Run` executes one step,
 //! and `Commit` runs the part's commands and releases the locks. `Inquire` takes a part over from its
-//! coordinator. `CAPACITY` is feature level 5, and `ATOMICITY` is 6.
+//! coordinator. `CAPACITY` is feature level 5, and `V6` is 6.
 
 use crate::Store;
 use crate::table::audit;
@@ -155,12 +155,12 @@ fn a_commit_adds_its_amount_to_the_stored_balance_from_level_6_on() {
     let mut args = Vec::from_iter(Frames::new(&part("a", &[])).flat_map(|it| it.args()).map(Vec::from));
     args.push(vec![7, 0, 0, 0, 0, 0, 0, 0]);
     let part = frame(0, 0, &Vec::from_iter(args.iter().map(Vec::as_slice)));
-    for (level, reply) in [(level::CAPACITY, &b":0\r\n"[..]), (level::ATOMICITY, b">2\r\n:7\r\n:0\r\n")] {
+    for (level, reply) in [(level::V5, &b":0\r\n"[..]), (level::V6, b">2\r\n:7\r\n:0\r\n")] {
         let mut store = store_at(level);
         for verb in [Verb::Enqueue, Verb::Commit, Verb::Commit, Verb::Forget] {
             send(&mut store, 1000, (1, verb, 1), &part);
         }
-        let (key, is_current) = ([&audit::PREFIX[..], b"xb"].concat(), level == level::ATOMICITY);
+        let (key, is_current) = ([&audit::PREFIX[..], b"xb"].concat(), level == level::V6);
         let stored = keyspace(&mut store).state.look_string(&key).unwrap().map(Vec::from);
         assert_eq!(stored, is_current.then(|| args[5].clone()));
         assert_eq!(apply_batch(&mut store, Stamp(1000), 0, frame(Op::Dbsize as u8, 4, &[])).bytes, reply);

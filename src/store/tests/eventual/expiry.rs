@@ -1,6 +1,6 @@
 //! Tests that, in an eventually consistent group, stale replicas and wrong clocks delete no live key.
 //!
-//! A *renewal* extends or removes a key's deadline. `GROUPS` is feature level 3, and `METERING` is level 4.
+//! A *renewal* extends or removes a key's deadline. `GROUPS` is feature level 3, and `V4` is level 4.
 //! `group.sides[n] = 1` cuts node n off, `start` restarts a node, `converge` heals the network and lets all
 //! nodes catch up, and `agreed` returns the reply that all nodes give.
 
@@ -55,10 +55,10 @@ fn a_renewed_key_survives_a_replica_that_saw_it_expire() {
 #[test]
 fn the_log_of_level_3_keeps_its_meaning_until_the_level_rises() {
     let steps = ["SET k v", "EXPIRE k 3600", "GET k"];
-    let mut group = renewed(Group::with(3, level::GROUPS, 4), steps);
+    let mut group = renewed(Group::with(3, level::V3, 4), steps);
     assert_eq!(group.agreed("GET k"), "nil");
     for id in group.ids() {
-        let vote = Vote { voter: NodeId(id), level: level::METERING, excused: set(&[]), serial: 0 };
+        let vote = Vote { voter: NodeId(id), level: level::V4, excused: set(&[]), serial: 0 };
         let now = group.now;
         group.node(id).propose(now, vote.batch());
         group.call(id, "SET other v; DEL other");

@@ -148,7 +148,7 @@ fn a_repair_costs_under_a_hundredth_of_the_data_if_one_key_in_ten_thousand_diffe
 /// Pins the digest of a state at feature level 3 (`GROUPS`).
 #[test]
 fn the_stored_format_of_level_3_is_fixed() {
-    let mut group = Group::with(2, level::GROUPS, 16);
+    let mut group = Group::with(2, level::V3, 16);
     group.isolate_all();
     group.node(1).skew_ms = 5;
     group.call(1, "SET s v EX 1000; INCR c; SET c 5; INCR c; HSET h f v; SADD t m; SREM t m");

@@ -1,11 +1,11 @@
 //! The harness for the tests of eventually consistent groups. It connects stores through their protocol
 //! cores, with a simulated network and clock. The simulator covers whole nodes.
 
+use crate::commands::state::crdt::Statistics;
 mod expiry;
 mod members;
 mod merging;
 
-use crate::commands::types::crdt::Statistics;
 use crate::{HashKey, Keyspace, Options, Replies, Store};
 use quorate_consensus::bft::Quorum;
 use quorate_consensus::merging::{Hosts, Service, TimeBounds};

@@ -43,7 +43,7 @@ impl Builder<'_> {
         }
         self.check_catalog("a resize")?;
         self.check_may_leave_groups(class)?;
-        if self.observed.level < level::ATOMICITY {
+        if self.observed.level < level::V6 {
             self.check_queues(class)?;
         }
         self.check_capacity(class, [before, size])?;

@@ -50,7 +50,7 @@ fn stopped_commands() -> [String; 6] {
 fn a_limit_in_one_partition_undoes_the_writes_in_all() {
     for commands in stopped_commands() {
         assert!(has_no_effect(level::NEWEST, &commands), "{commands}");
-        assert!(!has_no_effect(level::CAPACITY, &commands), "level 5 keeps its meaning: {commands}");
+        assert!(!has_no_effect(level::V5, &commands), "level 5 keeps its meaning: {commands}");
     }
 }
 

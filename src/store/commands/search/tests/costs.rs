@@ -1,4 +1,4 @@
-//! Tests the limits on the work of searches. They apply from feature level 4 (`METERING`) on, and not at
+//! Tests the limits on the work of searches. They apply from feature level 4 (`V4`) on, and not at
 //! level 3 (`GROUPS`).
 //!
 //! `prepare` does one bounded step of a batch's searches before the batch runs.
@@ -27,13 +27,13 @@ fn phrase(tag: &str, len: usize) -> String {
 
 #[test]
 fn a_costly_scan_is_refused_whatever_the_history_of_the_index() {
-    let (mut store, costly) = (skewed(level::METERING), phrase("x", 4000));
+    let (mut store, costly) = (skewed(level::V4), phrase("x", 4000));
     (0..100).for_each(|n| _ = ask(&mut store, &format!("DEL k{}", 7 * n)));
     let refusal = ask(&mut store, &costly);
     assert!(refusal.contains("units of work"), "{refusal}");
     assert_eq!(ask(&mut restore(&snapshot(&mut store)), &costly), refusal);
     assert_eq!(ask(&mut store, &phrase("none", 4000)), "[:0]");
-    assert_eq!(ask(&mut skewed(level::GROUPS), &costly), r#"[:1 "long"]"#);
+    assert_eq!(ask(&mut skewed(level::V3), &costly), r#"[:1 "long"]"#);
 
     // The estimate uses the index as it is when the command runs, not when it was prepared.
     let mut body = Vec::new();
@@ -50,8 +50,7 @@ fn the_searches_of_an_entry_share_a_limit_that_does_not_affect_its_writes() {
     let mut body = Vec::new();
     (0..6).for_each(|_| _ = command(&mut body, 0, &argv(&phrase("x", 2000))));
     command(&mut body, 0, &argv("COPY long copy"));
-    for (level, is_prepared, answered) in
-        [(level::METERING, false, 4), (level::METERING, true, 4), (level::GROUPS, true, 6)]
+    for (level, is_prepared, answered) in [(level::V4, false, 4), (level::V4, true, 4), (level::V3, true, 6)]
     {
         let (mut store, mut replies) = (skewed(level), Replies::default());
         while is_prepared
@@ -69,7 +68,7 @@ fn the_searches_of_an_entry_share_a_limit_that_does_not_affect_its_writes() {
 
 #[test]
 fn aggregations_are_charged_for_long_values() {
-    let (mut store, long) = (skewed(level::METERING), "x".repeat(900_000));
+    let (mut store, long) = (skewed(level::V4), "x".repeat(900_000));
     for step in ["SORTBY 1 @x", "GROUPBY 1 @x", "GROUPBY 0 REDUCE COUNT_DISTINCT 1 @x", "FILTER @x==@x"] {
         let reply = ask(&mut store, &format!("FT.AGGREGATE i * APPLY '{long}' AS x {step}"));
         assert!(reply.contains("units of work"), "{step}: {reply:.200}");
@@ -80,7 +79,7 @@ fn aggregations_are_charged_for_long_values() {
 
 #[test]
 fn long_chains_and_repeated_parameters_are_refused() {
-    let mut store = store_at(level::METERING);
+    let mut store = store_at(level::V4);
     ask(&mut store, "FT.CREATE i SCHEMA t TEXT");
     let many = |part: &str| part.repeat(20_000);
     for (command, expected) in [
@@ -98,7 +97,7 @@ fn long_chains_and_repeated_parameters_are_refused() {
 
 #[test]
 fn a_path_that_is_too_costly_is_an_error_instead_of_a_missing_value() {
-    let mut store = store_at(level::METERING);
+    let mut store = store_at(level::V4);
     ask(&mut store, "FT.CREATE i ON JSON SCHEMA $.n NUMERIC");
     ask(&mut store, &format!("JSON.SET k $ {}{}", "[".repeat(60), "]".repeat(60)));
     let reply = ask(&mut store, &format!("FT.SEARCH i * RETURN 1 ${}", "..*".repeat(8)));

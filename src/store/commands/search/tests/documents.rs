@@ -1,10 +1,10 @@
 //! Tests how search index definitions and documents are parsed.
 //!
 //! An index keeps the rules of the feature level that created it. `old_store_with` makes a store at level 3,
-//! and `store_with` one at the newest level. `METERING` is level 4, and `CAPACITY` is 5.
+//! and `store_with` one at the newest level. `V4` is level 4, and `CAPACITY` is 5.
 
 use super::{ask, blob, keys, old_store_with, store_at, store_with};
-use crate::commands::search::text::{LANGUAGES, Pattern};
+use crate::commands::indexes::text::{LANGUAGES, Pattern};
 use crate::tests::support::tick;
 use crate::tests::transactions::{restore, snapshot};
 use quorate_core::base::{Prng, Stamp, level};
@@ -82,8 +82,8 @@ fn a_definition_that_level_4_refuses_still_loads() {
         &format!("ON JSON SCHEMA $.v[0,1] VECTOR FLAT 6 {vector}"),
     ] {
         let create = format!("FT.CREATE i {definition}");
-        assert!(ask(&mut store_at(level::METERING), &create).starts_with("-ERR"), "{definition}");
-        assert_eq!(ask(&mut store_at(level::CAPACITY), &create), "+OK");
+        assert!(ask(&mut store_at(level::V4), &create).starts_with("-ERR"), "{definition}");
+        assert_eq!(ask(&mut store_at(level::V5), &create), "+OK");
         let mut upgraded = restore(&snapshot(&mut old_store_with(&[&create])));
         ask(&mut upgraded, "SET a b");
         assert_eq!(ask(&mut restore(&snapshot(&mut upgraded)), "FT._LIST"), r#"["i"]"#);
@@ -137,7 +137,7 @@ fn an_index_keeps_the_rules_of_the_level_that_created_it() {
 
 #[test]
 fn level_4_refuses_what_nofields_and_nooffsets_forbid() {
-    let store = &mut store_at(level::METERING);
+    let store = &mut store_at(level::V4);
     ask(store, "FT.CREATE i NOFIELDS NOOFFSETS SCHEMA t TEXT");
     assert!(ask(store, "FT.SEARCH i @t:x").starts_with("-ERR the index has NOFIELDS"));
     assert!(ask(store, r#"FT.SEARCH i "\"x y\"""#).starts_with("-ERR the index has NOOFFSETS"));

@@ -1,16 +1,16 @@
 //! Tests that no limit on indexing silently leaves a document out of a search index. The write, the index
 //! definition or the search fails instead.
 //!
-//! This holds from feature level 6 (`ATOMICITY`) on. `CAPACITY` is level 5, and `reopened` restarts a store
+//! This holds from feature level 6 (`V6`) on. `V5` is level 5, and `reopened` restarts a store
 //! at another level.
 
 use super::levels::reopened;
 use super::{ask, run_all, store_at, store_with};
 use crate::Store;
-use crate::commands::search::excess::{INDEXED_BYTES_MAX, READ_BYTES_MAX};
+use crate::commands::indexes::excess::{INDEXED_BYTES_MAX, READ_BYTES_MAX};
 use crate::tests::support::call;
 use crate::tests::transactions::{apply, batch_of, exec};
-use quorate_core::base::level::{ATOMICITY, CAPACITY};
+use quorate_core::base::level::{V5, V6};
 use quorate_core::machine::Replies;
 
 const HASHES: &str = "FT.CREATE h PREFIX 1 d SCHEMA o TAG t TAG u TAG";
@@ -100,11 +100,11 @@ fn an_index_is_refused_if_it_would_miss_a_document() {
 
 #[test]
 fn a_document_that_level_5_has_left_out_is_found_or_fails_the_search() {
-    let old = &mut run_all(store_at(CAPACITY), &[HASHES, RECURSIVE, &format!("JSON.SET deep $ {}", deep())]);
+    let old = &mut run_all(store_at(V5), &[HASHES, RECURSIVE, &format!("JSON.SET deep $ {}", deep())]);
     assert_eq!(send(old, &["HSET", "d1", "o", "ann", "t", &half(), "u", &half()]), ":3");
     assert_eq!(send(old, &["HSET", "d2", "o", "ann", "t", &"x".repeat(READ_BYTES_MAX)]), ":2");
     assert_eq!(["h", "r"].map(|name| ask(old, &format!("FT.SEARCH {name} * NOCONTENT"))), ["[:0]"; 2]);
-    let store = &mut reopened(old, ATOMICITY);
+    let store = &mut reopened(old, V6);
     assert_refused(&ask(store, "FT.SEARCH h * NOCONTENT"));
     assert_refused(&ask(store, "FT.AGGREGATE r *"));
     assert_eq!([ask(store, "HDEL d2 t"), ask(store, "HSET d1 o bob")], [":1", ":0"]);

@@ -16,7 +16,7 @@ thread_local! {
     static FAULT: Cell<(&'static str, &'static str)> = const { Cell::new(("", "")) };
 }
 
-pub(in crate::commands::search) fn inject(site: &str, key: &[u8]) {
+pub(crate) fn inject(site: &str, key: &[u8]) {
     let (faulty, prefix) = FAULT.get();
     if site == faulty && key.starts_with(prefix.as_bytes()) {
         assert!(crate::is_panic_contained());

@@ -1,5 +1,5 @@
-//! Tests the grammar of search across the feature levels 3 (`GROUPS`), 4 (`METERING`), 5 (`CAPACITY`) and 6
-//! (`ATOMICITY`).
+//! Tests the grammar of search across the feature levels 3 (`V3`), 4 (`V4`), 5 (`V5`) and 6
+//! (`V6`).
 //!
 //! Level 5 answers input that level 4 accepts as level 4 does (counted as `kept`), and input that only level
 //! 3 accepts as level 3 does (`repaired`). Level 6 refuses the latter, with an error that says how to rewrite
@@ -11,7 +11,7 @@ use crate::tests::support::call;
 use crate::tests::transactions::snapshot;
 use crate::transcript::argv;
 use crate::{Store, id_of};
-use quorate_core::base::level::{ATOMICITY, CAPACITY, GROUPS, METERING};
+use quorate_core::base::level::{V3, V4, V5, V6};
 use quorate_core::base::{Prng, Stamp};
 use quorate_resp::coordination::search::OLDER_DEFINITION_CURE;
 
@@ -67,12 +67,11 @@ fn generated(prng: &mut Prng) -> Vec<Vec<u8>> {
 
 #[test]
 fn generated_searches_get_the_reply_of_level_4_or_else_of_level_3() {
-    let [mut three, mut four, five] =
-        [GROUPS, METERING, CAPACITY].map(|level| run_all(store_at(level), DATA));
+    let [mut three, mut four, five] = [V3, V4, V5].map(|level| run_all(store_at(level), DATA));
     // The stores at levels 4 and 5, for each level at which the indexes were created.
     let mut pairs = [
-        [reopened(&mut three, METERING), reopened(&mut three, CAPACITY)],
-        [reopened(&mut four, METERING), reopened(&mut four, CAPACITY)],
+        [reopened(&mut three, V4), reopened(&mut three, V5)],
+        [reopened(&mut four, V4), reopened(&mut four, V5)],
         [four, five],
     ];
     let (prng, mut kept, mut repaired) = (&mut Prng::from_seed(5), 0, 0);
@@ -103,7 +102,7 @@ fn generated_searches_get_the_reply_of_level_4_or_else_of_level_3() {
 
 #[test]
 fn level_6_gives_the_reply_of_level_4_and_a_cure_for_older_syntax() {
-    let [mut four, mut six] = [METERING, ATOMICITY].map(|level| run_all(store_at(level), DATA));
+    let [mut four, mut six] = [V4, V6].map(|level| run_all(store_at(level), DATA));
     let (prng, mut cured) = (&mut Prng::from_seed(7), 0);
     for _ in 0..1000 {
         let command = generated(prng);
@@ -122,18 +121,18 @@ fn an_index_of_level_3_keeps_its_rules_when_level_6_alters_or_recreates_it() {
     const DOCUMENT: &str = r#"HSET a t "dog\x0acat" g x"#;
     let observe =
         |store: &mut Store| ["FT.INFO i", "FT.SEARCH i cat WITHSCORES"].map(|line| ask(store, line));
-    for (level, fields) in [(GROUPS, "t TEXT"), (CAPACITY, "t TEXT CASESENSITIVE")] {
+    for (level, fields) in [(V3, "t TEXT"), (V5, "t TEXT CASESENSITIVE")] {
         let create = format!("FT.CREATE i SCHEMA {fields}");
-        let old = &mut reopened(&mut run_all(store_at(level), &[DOCUMENT, &create]), ATOMICITY);
+        let old = &mut reopened(&mut run_all(store_at(level), &[DOCUMENT, &create]), V6);
         assert_eq!(ask(old, "FT.ALTER i SCHEMA ADD g TAG"), "+OK");
         let expected = observe(old);
         assert!(expected[0].contains("LEVEL3") && expected[1].starts_with("[:1"), "{expected:?}");
 
-        let copy = &mut run_all(store_at(ATOMICITY), &[DOCUMENT]);
+        let copy = &mut run_all(store_at(V6), &[DOCUMENT]);
         let commands = creating_commands(&super::keyspace(old).state.table);
         assert_eq!(call(copy, Stamp(0), 0, &commands[0]), "+OK");
         assert_eq!(observe(copy), expected);
-        assert_eq!(observe(&mut reopened(copy, ATOMICITY)), expected);
+        assert_eq!(observe(&mut reopened(copy, V6)), expected);
         assert_eq!(creating_commands(&super::keyspace(copy).state.table), commands);
     }
 }
@@ -142,7 +141,7 @@ fn an_index_of_level_3_keeps_its_rules_when_level_6_alters_or_recreates_it() {
 fn only_level_6_needs_and_knows_the_option_for_the_rules_of_level_3() {
     let (plain, marked) =
         ("FT.CREATE i SCHEMA t TEXT CASESENSITIVE", "FT.CREATE i level3 SCHEMA t TEXT CASESENSITIVE");
-    let [five, six] = &mut [CAPACITY, ATOMICITY].map(store_at);
+    let [five, six] = &mut [V5, V6].map(store_at);
     assert!(ask(five, marked).starts_with("-ERR the option 'level3' is not supported"));
     assert!(ask(six, plain).ends_with(OLDER_DEFINITION_CURE));
     assert_eq!([ask(five, plain), ask(six, marked)], ["+OK", "+OK"]);
@@ -167,19 +166,19 @@ fn generated_definitions_are_accepted_and_mean_the_same_after_a_restart() {
     for _ in 0..300 {
         let field = format!("{} {} {}", pick(prng, FIELDS), pick(prng, TYPES), several(prng, FLAGS, 2));
         let create = format!("FT.CREATE i ON JSON {} SCHEMA {field}", pick(prng, ";NOOFFSETS"));
-        let mut stores = [GROUPS, METERING, CAPACITY].map(|level| run_all(store_at(level), &documents));
+        let mut stores = [V3, V4, V5].map(|level| run_all(store_at(level), &documents));
         let replies = stores.each_mut().map(|store| ask(store, &create));
         let Some(model) = [1, 0].into_iter().find(|at| replies[*at] == "+OK") else {
             assert_eq!(replies[2], replies[1], "{create}");
             continue;
         };
         *(if model == 1 { &mut kept } else { &mut repaired }) += 1;
-        let mut upgraded = reopened(&mut stores[model], CAPACITY);
+        let mut upgraded = reopened(&mut stores[model], V5);
         // The first entry after the upgrade starts charging an older index against the memory limit.
         ask(&mut upgraded, "DEL none");
         let expected = observe(&mut upgraded);
         assert_eq!(observe(&mut stores[2]), expected, "{create}");
-        assert_eq!(observe(&mut reopened(&mut stores[2], CAPACITY)), expected, "{create}");
+        assert_eq!(observe(&mut reopened(&mut stores[2], V5)), expected, "{create}");
     }
     assert!(30 < kept && 100 < repaired, "{kept} {repaired}");
 }
@@ -188,7 +187,7 @@ fn generated_definitions_are_accepted_and_mean_the_same_after_a_restart() {
 fn altering_an_index_never_puts_it_under_older_rules() {
     let create =
         ["FT.CREATE new SCHEMA t TEXT", "FT.CREATE old SCHEMA t TEXT CASESENSITIVE", "HSET a t tea g x"];
-    let store = &mut run_all(store_at(CAPACITY), &create);
+    let store = &mut run_all(store_at(V5), &create);
     assert!(ask(store, "FT.ALTER new SCHEMA ADD g TAG NOSTEM").contains("'NOSTEM' lacks a type"));
     assert_eq!(ask(store, "FT.ALTER old SCHEMA ADD g TAG NOSTEM"), "+OK");
     assert_eq!(ask(store, "FT.SEARCH old @g:{x} NOCONTENT"), r#"[:1 "a"]"#);
@@ -203,7 +202,7 @@ fn the_limits_apply_to_the_syntax_of_level_3() {
         "FT.CREATE j ON JSON SCHEMA $.g AS g TAG",
         &format!("JSON.SET b $ {nested}"),
     ];
-    let store = &mut run_all(store_at(CAPACITY), &lines);
+    let store = &mut run_all(store_at(V5), &lines);
     assert_eq!(ask(store, "FT.SEARCH i @t:%sea% NOCONTENT"), r#"[:1 "a"]"#);
     assert!(ask(store, "FT.SEARCH i @t:%sea% TIMEOUT 1").starts_with("-ERR Timeout limit"));
     let reply = ask(store, &format!("FT.SEARCH j -@g:{{a.b}} RETURN 1 ${}", "..*".repeat(20)));
@@ -215,7 +214,7 @@ fn the_limits_apply_to_the_syntax_of_level_3() {
 /// level, the filter, and the total in the reply.
 #[test]
 fn a_partition_counts_all_candidates_for_neighbours_at_level_4() {
-    for (level, filter, total) in [(METERING, "*", 3), (METERING, "@n:[1 2]", 2), (CAPACITY, "*", 1)] {
+    for (level, filter, total) in [(V4, "*", 3), (V4, "@n:[1 2]", 2), (V5, "*", 1)] {
         let store = &mut run_all(store_at(level), DATA);
         super::keyspace(store).state.local.search.is_compared = true;
         let query = format!(r#""{filter}=>[KNN 1 @v $q]" DIALECT 2 PARAMS 2 q a"#);

@@ -1,7 +1,7 @@
 //! Tests the limits on the memory and the work of search indexes.
 //!
-//! From feature level 4 (`METERING`) on, an index is *charged*: its estimated size, kept in its *account*,
-//! counts against the store's memory limit. `CAPACITY` is level 5. `old_store_with` makes a store at level 3,
+//! From feature level 4 (`V4`) on, an index is *charged*: its estimated size, kept in its *account*,
+//! counts against the store's memory limit. `V5` is level 5. `old_store_with` makes a store at level 3,
 //! and `reopened` restarts a store at another level. `prepare` does one bounded step of a batch's work before
 //! the batch runs.
 
@@ -12,7 +12,7 @@ use crate::commands::search::BatchKind;
 use crate::tests::support::{apply_batch, store_at};
 use crate::tests::transactions::{batch_of, restore, snapshot};
 use crate::transcript::render;
-use quorate_core::base::level::{CAPACITY, METERING};
+use quorate_core::base::level::{V4, V5};
 use quorate_resp::Op;
 use quorate_resp::batch::write;
 use quorate_resp::transaction::Ticket;
@@ -33,9 +33,7 @@ fn text(bytes: usize) -> String {
 
 #[test]
 fn a_write_whose_index_entries_do_not_fit_is_refused_from_level_4_on() {
-    [(METERING, text(50_000)), (CAPACITY, text(400_000))]
-        .iter()
-        .for_each(|(level, text)| refuses_at(*level, text));
+    [(V4, text(50_000)), (V5, text(400_000))].iter().for_each(|(level, text)| refuses_at(*level, text));
 }
 
 fn refuses_at(level: u64, text: &str) {
@@ -68,7 +66,7 @@ fn refuses_at(level: u64, text: &str) {
 fn an_old_index_is_charged_from_level_4_on_and_a_full_store_can_free_it() {
     let mut old = old_store_with(&["FT.CREATE i SCHEMA t TEXT", &format!("HSET d u x t {}", text(50_000))]);
     for line in ["DEL d", "HDEL d t", "FT.DROPINDEX i", "FT.DROPINDEX i DD", "FLUSHALL"] {
-        let mut store = reopened(&mut old, METERING);
+        let mut store = reopened(&mut old, V4);
         assert_eq!(store.memory(), old.memory());
         assert!(apply(&mut store, 1, &["SET a b"])[0].starts_with("-OOM"));
         assert_eq!(store.memory() - old.memory(), 9216 + 370 + 192 + 32 * 50_000);
@@ -113,7 +111,7 @@ fn the_indexing_work_of_a_write_and_of_an_entry_is_limited() {
 
 #[test]
 fn the_steps_of_a_transaction_may_use_the_margin_but_no_more() {
-    let mut store = run_all(store_at(METERING), &["FT.CREATE i SCHEMA t TEXT"]);
+    let mut store = run_all(store_at(V4), &["FT.CREATE i SCHEMA t TEXT"]);
     let lines = ["a", "b"].map(|key| format!("HSET {key} t {}", text(450_000)));
     let (mut body, steps) = (Vec::new(), batch_of(&[&lines[0], &lines[1]]));
     write(&mut body, Op::Exec, 0, [&Ticket { connection: 0, token: 0 }.encode()[..], &steps].into_iter());
@@ -153,10 +151,8 @@ fn a_named_command_is_prepared_on_every_replica() {
 fn a_stored_definition_says_that_it_is_charged_and_which_rules_it_follows() {
     let create = ["FT.CREATE i SCHEMA t TEXT"];
     let upgraded = |level| run_all(reopened(&mut old_store_with(&create), level), &["DEL a"]);
-    let [four, five] = [METERING, CAPACITY].map(|level| run_all(store_at(level), &create));
-    for (mut store, flags) in
-        [(upgraded(METERING), 0x20), (four, 0x30), (upgraded(CAPACITY), 0x60), (five, 0x70)]
-    {
+    let [four, five] = [V4, V5].map(|level| run_all(store_at(level), &create));
+    for (mut store, flags) in [(upgraded(V4), 0x20), (four, 0x30), (upgraded(V5), 0x60), (five, 0x70)] {
         assert!(snapshot(&mut store).windows(5).any(|bytes| bytes == [223, flags, 4, 0, 28]));
     }
 }
@@ -171,9 +167,9 @@ fn an_upgrade_to_level_5_leaves_no_store_over_its_limit() {
     for (mut old, limit, counted) in [
         (old_store_with(&lines), 1, 0),
         (old_store_with(&lines), 2, charge),
-        (run_all(store_at(METERING), &lines), 2, charge),
+        (run_all(store_at(V4), &lines), 2, charge),
     ] {
-        let store = &mut reopened(&mut old, CAPACITY);
+        let store = &mut reopened(&mut old, V5);
         assert_eq!(
             apply(store, limit, &["HSET e t word", "FT.SEARCH i word LIMIT 0 0", "DEL e"]),
             [":1", "[:2]", ":1"]

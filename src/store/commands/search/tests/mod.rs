@@ -4,7 +4,7 @@ mod commands;
 mod costs;
 mod documents;
 mod excess;
-pub(super) mod failures;
+pub(crate) mod failures;
 mod fuzz;
 mod levels;
 mod limits;
@@ -28,7 +28,7 @@ fn store_with(lines: &[&str]) -> Store {
 
 /// Like `store_with`, at feature level 3.
 fn old_store_with(lines: &[&str]) -> Store {
-    run_all(store_at(level::GROUPS), lines)
+    run_all(store_at(level::V3), lines)
 }
 
 fn run_all(mut store: Store, lines: &[&str]) -> Store {

@@ -1,5 +1,5 @@
 //! Tests the search options and rules for text that follow Redis in an index created at feature level 4
-//! (`METERING`) or later, and not in an older one.
+//! (`V4`) or later, and not in an older one.
 //!
 //! A pair of expected results is for the newest level and for level 3. Each lists the one-letter keys that
 //! are found.
@@ -58,7 +58,7 @@ fn stop_words_short_patterns_control_characters_and_empty_values() {
             "{query}"
         );
     }
-    let store = &mut run_all(store_at(level::METERING), &["FT.CREATE i SCHEMA g TAG"]);
+    let store = &mut run_all(store_at(level::V4), &["FT.CREATE i SCHEMA g TAG"]);
     assert!(ask(store, r#"FT.SEARCH i "@g:{old king of spain}""#).contains("DIALECT 2"));
 }
 
@@ -164,9 +164,7 @@ fn the_queries_of_langgraph_keep_namespaces_apart() {
 fn a_vamana_field_is_accepted_from_level_5_on() {
     let create = "FT.CREATE i SCHEMA v VECTOR SVS-VAMANA 14 TYPE UINT8 DIM 1 DISTANCE_METRIC L2 COMPRESSION lvq8 GRAPH_MAX_DEGREE 40 \
                   CONSTRUCTION_WINDOW_SIZE 250 TRAINING_THRESHOLD 1024";
-    assert!(
-        ask(&mut super::store_at(quorate_core::base::level::METERING), create).contains("use FLAT, HNSW")
-    );
+    assert!(ask(&mut super::store_at(quorate_core::base::level::V4), create).contains("use FLAT, HNSW"));
     let store = &mut super::store_with(&[create, "HSET a v a", "HSET b v x"]);
     let search = r#"FT.SEARCH i "*=>[KNN 1 @v $q SEARCH_WINDOW_SIZE 20 USE_SEARCH_HISTORY ON]" NOCONTENT PARAMS 2 q w"#;
     assert_eq!(ask(store, search), r#"[:1 "b"]"#);

@@ -15,7 +15,7 @@ thread_local! {
     static IS_DISABLED: Cell<bool> = const { Cell::new(false) };
 }
 
-pub(in crate::commands::search) fn is_disabled() -> bool {
+pub(crate) fn is_disabled() -> bool {
     IS_DISABLED.get()
 }
 

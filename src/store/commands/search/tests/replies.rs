@@ -1,4 +1,4 @@
-//! Tests the search replies that follow Redis from feature level 4 (`METERING`) on, and that must not change
+//! Tests the search replies that follow Redis from feature level 4 (`V4`) on, and that must not change
 //! at level 3 (`GROUPS`).
 
 use super::{ask, store_at, store_with};
@@ -11,7 +11,7 @@ use quorate_resp::batch::FLAG_RESP3;
 /// marked `3`.
 #[test]
 fn each_level_gives_its_recorded_replies() {
-    let mut stores = [level::METERING, level::GROUPS].map(store_at);
+    let mut stores = [level::V4, level::V3].map(store_at);
     let mut lines = include_str!("replies.txt").lines().filter(|line| !line.starts_with('#')).peekable();
     while let Some(command) = lines.next() {
         let [new, old] = ["= ", "3 "].map(|mark| lines.next_if(|line| line.starts_with(mark)));
@@ -46,7 +46,7 @@ fn resp3_has_the_maps_of_redis() {
 
 #[test]
 fn a_sort_keeps_ten_rows_and_a_missing_group_key_is_null_in_resp3() {
-    for (level, rows, group) in [(level::METERING, 10, r#"{"g" null}"#), (level::GROUPS, 12, "{}")] {
+    for (level, rows, group) in [(level::V4, 10, r#"{"g" null}"#), (level::V3, 12, "{}")] {
         let store = &mut store_at(level);
         ask(store, "FT.CREATE i SCHEMA n NUMERIC g TAG");
         (0..12).for_each(|n| _ = ask(store, &format!("HSET k{n} n {n}")));

@@ -107,7 +107,7 @@ pub(crate) fn change(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -
 }
 
 fn sets_settings(state: &State, mut args: Args<'_>) -> bool {
-    level::ATOMICITY <= state.level && args.next() == Some(SET_SETTINGS)
+    level::V6 <= state.level && args.next() == Some(SET_SETTINGS)
 }
 
 /// Applies one `SETACL` change, and tells the listener which fields have changed.
@@ -115,11 +115,11 @@ fn edit(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     let before = version(state);
     let version = before.saturating_add(1).max(state.now.0);
     let (mut verb, mut logins) = (next(&mut args)?, Logins::default());
-    if verb == LOGINS && level::METERING <= state.level {
+    if verb == LOGINS && level::V4 <= state.level {
         (logins, verb) = (Logins::decode(next(&mut args)?), next(&mut args)?);
-        logins.needs_password &= level::ATOMICITY <= state.level;
+        logins.needs_password &= level::V6 <= state.level;
     }
-    if verb == SET_USER && state.level < level::CAPACITY {
+    if verb == SET_USER && state.level < level::V5 {
         args.clone().try_for_each(|rule| check_level(rule, state.level))?;
     }
     let (kind, count, step) = match verb {
@@ -132,9 +132,7 @@ fn edit(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     match verb {
         SET_USER => set_user(state, version, logins, args).map(|()| reply.ok()),
         SET_GROUP => set_group(state, version, args).map(|()| reply.ok()),
-        SET_SETTINGS if level::ATOMICITY <= state.level => {
-            set_settings(state, version, args).map(|()| reply.ok())
-        }
+        SET_SETTINGS if level::V6 <= state.level => set_settings(state, version, args).map(|()| reply.ok()),
         DELETE_USERS => delete_users(state, version, logins, args).map(|count| reply.count(count)),
         _ => Err(CommandError::Syntax),
     }?;
@@ -160,8 +158,7 @@ fn keep_administrator(state: &State, logins: Logins, losing: &SortedSet<&[u8]>) 
             .map_or_else(|| User::initial(&text), |value| decode_user(&text, value).1)
             .is_administrator(logins)
     };
-    let Some(last) = losing.iter().find(|name| level::METERING <= state.level && is_administrator(name))
-    else {
+    let Some(last) = losing.iter().find(|name| level::V4 <= state.level && is_administrator(name)) else {
         return Ok(());
     };
     let stored = pairs(state).filter_map(|(field, _)| field.strip_prefix(&[USER_FIELD]));
@@ -184,7 +181,7 @@ fn set_user(state: &mut State, version: u64, logins: Logins, mut args: Args<'_>)
     let (created, mut user) = match field(state, &field_name) {
         Some(value) => decode_user(name, value),
         None if name == DEFAULT => (0, User::initial(name)),
-        None if state.level < level::ATOMICITY => (version, User::initial(name)),
+        None if state.level < level::V6 => (version, User::initial(name)),
         None => (version | HAS_IDENTITY, User::initial(name)),
     };
     let too_long = || {
@@ -196,7 +193,7 @@ fn set_user(state: &mut State, version: u64, logins: Logins, mut args: Args<'_>)
         return Err(too_long());
     }
     for rule in args {
-        if state.level < level::METERING && User::is_order_rule(rule) {
+        if state.level < level::V4 && User::is_order_rule(rule) {
             return Err(CommandError::text(rule_error(rule, "Syntax error")));
         }
         user.apply(rule, false).map_err(|why| CommandError::text(rule_error(rule, why)))?;
@@ -294,12 +291,12 @@ fn check_level(rule: &[u8], level: u64) -> Outcome {
         .split(|byte| b" ()|".contains(byte))
         .filter_map(|word| word.strip_prefix(b"+").or(word.strip_prefix(b"-")));
     for command in words
-        .filter(|name| quorate_resp::support::refusal(name, level::GROUPS).is_none())
+        .filter(|name| quorate_resp::support::refusal(name, level::V3).is_none())
         .filter_map(quorate_resp::table::find)
     {
         let needed = match command.kind {
             quorate_resp::command::Kind::Data(op) => op.level(),
-            _ if command.name == "sentinel" => level::CAPACITY,
+            _ if command.name == "sentinel" => level::V5,
             _ => continue,
         };
         if level < needed {

@@ -75,7 +75,7 @@ pub(crate) fn run(
 }
 
 fn budget_at(level: u64) -> Budget {
-    if level::METERING <= level { Budget::default() } else { Budget::unlimited() }
+    if level::V4 <= level { Budget::default() } else { Budget::unlimited() }
 }
 
 /// Runs a command that calls `is_listed` or `check_index`, and charges the work of those checks to the
@@ -91,7 +91,7 @@ pub(crate) fn metered(
         scope.budget = budget_at(state.level);
     }
     let outcome = run(state, reply);
-    let Some(scope) = state.entry.access.scope.as_ref().filter(|_| level::METERING <= state.level) else {
+    let Some(scope) = state.entry.access.scope.as_ref().filter(|_| level::V4 <= state.level) else {
         return outcome;
     };
     let work = scope.budget.taken() / STEPS_PER_WORK;
@@ -111,7 +111,7 @@ pub(crate) fn check_call(state: &mut State, command: &Row, args: &[Vec<u8>]) -> 
     let Some(scope) = &state.entry.access.scope else { return Ok(()) };
     let budget = budget_at(state.level);
     let verdict = scope.user.check_within(command, args.iter().map(Vec::as_slice), &budget);
-    if level::METERING <= state.level {
+    if level::V4 <= state.level {
         state.entry.work += budget.taken() / STEPS_PER_WORK;
     }
     verdict.map_err(|denial| {

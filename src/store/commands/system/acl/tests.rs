@@ -3,7 +3,7 @@
 //!
 //! A *scope* precedes a command in a batch, and carries the ACL rules of its user. It must act alike on
 //! replicas that reply and on those that do not. `SETACL` and `USERS` are the internal commands that change
-//! and read the table of users. `GROUPS` is feature level 3, `METERING` is 4, and `CAPACITY` is 5.
+//! and read the table of users. `GROUPS` is feature level 3, `V4` is 4, and `CAPACITY` is 5.
 
 use crate::keyspace::Keyspace;
 use crate::tests::support::{OPTIONS, apply_batch, command, entry_after};
@@ -53,7 +53,7 @@ fn a_new_user_has_another_identity_than_a_deleted_one_of_its_name() {
 
 #[test]
 fn the_stored_form_stays_readable_and_survives_a_flush() {
-    let mut store = crate::tests::support::store_at(level::CAPACITY);
+    let mut store = crate::tests::support::store_at(level::V5);
     let rules = format!("on #{} ~a:* %R~b &c +@read -get (+get) worker=2 memory=9", "ab".repeat(32));
     for line in [&format!("SETACL user app {rules}"), "SETACL group default connections=3", "FLUSHALL"] {
         assert_eq!(run(&mut store, "", line), b"+OK\r\n");
@@ -130,13 +130,13 @@ fn from_level_4_on_the_patterns_of_one_command_share_a_budget() {
     // Each key takes 12 million steps, which is within the limit for one pattern.
     let rules = format!("~*[{}] ~k* +@all", "x".repeat(12_000));
     let key = "k".repeat(1000);
-    for level in [level::GROUPS, level::METERING] {
+    for level in [level::V3, level::V4] {
         let mut store = Store::new(OPTIONS).starting_at(level, NodeSet(0b1110));
         run(&mut store, "", &format!("MSET {key}1 v {key}2 v {key}3 v"));
         let script = format!("EVAL return(redis.call('del',unpack(ARGV))) 0 {key}1 {key}2 {key}3");
         for (line, old) in [("KEYS *", "*3"), (&script, ":3")] {
             let reply = String::from_utf8(run(&mut store, &rules, line)).unwrap();
-            assert!(reply.contains(if level == level::GROUPS { old } else { Budget::EXHAUSTED }), "{reply}");
+            assert!(reply.contains(if level == level::V3 { old } else { Budget::EXHAUSTED }), "{reply}");
         }
     }
 }
@@ -145,7 +145,7 @@ fn from_level_4_on_the_patterns_of_one_command_share_a_budget() {
 fn from_level_4_on_a_script_pays_for_the_checks_of_its_calls() {
     let rules = format!("~*[{}] ~k* +@all", "x".repeat(1000));
     let line = format!("EVAL redis.call('del',ARGV[1]) 0 {}", "k".repeat(1000));
-    let is_charged = [level::GROUPS, level::METERING].map(|level| {
+    let is_charged = [level::V3, level::V4].map(|level| {
         let mut store = Store::new(OPTIONS).starting_at(level, NodeSet(0b1110));
         assert_eq!(run(&mut store, &rules, &line), b"$-1\r\n");
         100_000 < std::borrow::Borrow::<Applier<Keyspace>>::borrow(&store).machine().state.entry.work
@@ -182,7 +182,7 @@ fn the_last_administrator_stays_one_from_level_4_on() {
         assert_eq!(run(&mut store, "", "SETACL delete b a"), b":2\r\n");
         assert!(is_lockout(&run(&mut store, "", "SETACL user c clearselectors")));
 
-        let mut old = Store::new(OPTIONS).starting_at(level::GROUPS, NodeSet(0b1110));
+        let mut old = Store::new(OPTIONS).starting_at(level::V3, NodeSet(0b1110));
         assert_eq!(run(&mut old, "", &line), b"+OK\r\n");
         assert_eq!(run(&mut old, "", "SETACL logins \0 user a on"), b"-ERR syntax error\r\n");
     }
@@ -211,13 +211,13 @@ fn a_connection_that_needs_a_password_cannot_take_away_the_last_one() {
     let line = "SETACL logins \x05 user default nopass";
     assert!(is_lockout(&run(&mut Store::new(OPTIONS), "", line)));
     assert_eq!(run(&mut Store::new(OPTIONS), "", &line.replace('\x05', "\x01")), b"+OK\r\n");
-    let mut old = Store::new(OPTIONS).starting_at(level::CAPACITY, NodeSet(2));
+    let mut old = Store::new(OPTIONS).starting_at(level::V5, NodeSet(2));
     assert_eq!(run(&mut old, "", line), b"+OK\r\n");
 }
 
 #[test]
 fn the_recovery_batch_ends_a_lockout() {
-    let mut store = Store::new(OPTIONS).starting_at(level::GROUPS, NodeSet(0b1110));
+    let mut store = Store::new(OPTIONS).starting_at(level::V3, NodeSet(0b1110));
     run(&mut store, "", "SETACL user app on nopass +get|a|b");
     run(&mut store, "", "SETACL user default off -@all bytes-per-second=1");
     store.apply(&entry_after(&store, Stamp(1000), recovery_batch(b"secret")), None);
@@ -240,6 +240,6 @@ fn settings_keep_their_stored_form_and_need_their_level() {
     let table = Table::decode(list).unwrap();
     assert!(table.settings["a"] == b"3" && !table.has_rules());
 
-    let mut old = Store::new(OPTIONS).starting_at(level::CAPACITY, NodeSet(2));
+    let mut old = Store::new(OPTIONS).starting_at(level::V5, NodeSet(2));
     assert_eq!(run(&mut old, "", "SETACL settings a 1"), b"-ERR syntax error\r\n");
 }

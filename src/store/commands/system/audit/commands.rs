@@ -25,7 +25,7 @@ const REGISTER: &[u8] = b"register";
 /// Returns the request if `batch` consists of exactly one, and the feature level allows it.
 #[inline]
 pub(crate) fn only_in(batch: &[u8], level: u64) -> Option<Frame<'_>> {
-    if !matches!(batch.first(), Some(APPEND..=SWAP)) || level < level::GROUPS {
+    if !matches!(batch.first(), Some(APPEND..=SWAP)) || level < level::V3 {
         return None;
     }
     let mut frames = Frames::new(batch);

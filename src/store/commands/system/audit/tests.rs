@@ -1,5 +1,5 @@
 //! Tests the audit trail's hash chain and size limit, and that clients can neither see nor delete it. The
-//! trail exists from feature level 3 (`level::GROUPS`) on. Its *register* is a versioned value that nodes
+//! trail exists from feature level 3 (`level::V3`) on. Its *register* is a versioned value that nodes
 //! change by compare-and-swap.
 
 use super::*;
@@ -19,7 +19,7 @@ fn keyspace() -> Keyspace {
 
 fn run(keyspace: &mut Keyspace, request: Request<'_>) -> Result<Vec<u8>, String> {
     let (batch, mut replies) = (request.encode(), Replies::default());
-    let frame = commands::only_in(&batch, level::GROUPS).unwrap();
+    let frame = commands::only_in(&batch, level::V3).unwrap();
     commands::execute(&mut keyspace.state, frame, true, Some(&mut replies));
     payload(&replies.bytes).map(<[u8]>::to_vec)
 }
@@ -75,7 +75,7 @@ fn a_repeated_request_appends_once_and_only_nodes_append() {
     keyspace.state.entry.origin.node = NodeId(64);
     assert!(run(&mut keyspace, Request::Append { session: 1, number: 9, events: &[event("c")] }).is_err());
     assert_eq!(list(&mut keyspace, None, 9).last, 3);
-    assert!(commands::only_in(&Request::Get.encode(), level::GROUPS - 1).is_none());
+    assert!(commands::only_in(&Request::Get.encode(), level::V3 - 1).is_none());
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn the_trail_is_bounded_hidden_and_survives_a_flush() {
 #[test]
 fn records_that_a_client_stored_before_the_upgrade_are_ignored() {
     let (mut keyspace, page) = (keyspace(), [&PREFIX[..], &[0; 8]].concat());
-    keyspace.state.level = level::GROUPS - 1;
+    keyspace.state.level = level::V3 - 1;
     let register = vec![&PREFIX[..], &b"register"[..], &b"12345678forged"[..]];
     for (op, args) in [(Op::Hset, register), (Op::Set, vec![&page[..], &b"string"[..]])] {
         let mut bytes = Vec::new();
@@ -107,7 +107,7 @@ fn records_that_a_client_stored_before_the_upgrade_are_ignored() {
         execute::execute(&mut keyspace.state, &batch::Reader::new(&bytes).next().unwrap(), None);
     }
     assert_eq!(keyspace.state.table.len(), 2);
-    keyspace.state.level = level::GROUPS;
+    keyspace.state.level = level::V3;
     assert_eq!(run(&mut keyspace, Request::Get), Ok(Vec::new()));
     append(&mut keyspace, 1, &[event("a")]);
     assert_eq!(run(&mut keyspace, Request::Get), Ok(Vec::new()));

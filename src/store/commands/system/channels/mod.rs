@@ -7,9 +7,9 @@ pub(crate) mod waiters;
 use super::named::records;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
-use crate::commands::types::blob::Value;
 use crate::commands::types::streams;
 use crate::commands::types::strings::next;
+use crate::commands::views::blob::Value;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use quorate_core::base::level;
@@ -76,7 +76,7 @@ pub(crate) fn relay(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
 pub(crate) fn peek(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (question, subject) = (next(&mut args)?, next(&mut args)?);
     let last_ids = |keys: Args<'_>| Vec::from_iter(keys.map(|key| streams::last_id(state, key))).join(" ");
-    let is_level_4 = level::METERING <= state.level;
+    let is_level_4 = level::V4 <= state.level;
     match question {
         PEEK_IDS => reply.simple(&last_ids(args)),
         PEEK_GROUP => reply.count(args.any(|key| is_ready(state, key, CONSUMERS, subject)).into()),
@@ -94,10 +94,10 @@ pub(crate) fn peek(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
             Some(contention) => reply.bulk(&contention.encode()),
             None => reply.count(0),
         },
-        PEEK_NEWEST_CLIENT if level::ATOMICITY <= state.level => {
+        PEEK_NEWEST_CLIENT if level::V6 <= state.level => {
             reply.bulk(&records::newest_client(state).0.to_le_bytes())
         }
-        PEEK_TIME if level::ATOMICITY <= state.level => reply.bulk(&state.now.0.to_le_bytes()),
+        PEEK_TIME if level::V6 <= state.level => reply.bulk(&state.now.0.to_le_bytes()),
         _ => reply.count(args.any(|key| has_type(state, key, subject)).into()),
     }
     Ok(())

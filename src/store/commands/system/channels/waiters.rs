@@ -59,7 +59,7 @@ fn fields(state: &State) -> Option<&Fields> {
 /// Adds, renews or removes the blocked client that the notice reports on. A full record keeps the clients
 /// that have waited longest.
 pub(super) fn update(state: &mut State, notice: &Notice, group: &[u8]) {
-    if state.level < level::METERING || state.crdt.is_some() {
+    if state.level < level::V4 || state.crdt.is_some() {
         return;
     }
     let (name, now) = (notice.connection.to_le_bytes(), state.now.0);

@@ -48,7 +48,7 @@ fn fields<'s>(state: &'s State, key: &[u8]) -> impl Iterator<Item = (&'s [u8], &
 /// Returns the key, the name and the value of each field that the groups which replace this one must
 /// [`merge`].
 pub(crate) fn legacy(state: &State) -> Vec<[Vec<u8>; 3]> {
-    if state.level < level::ATOMICITY {
+    if state.level < level::V6 {
         return Vec::new();
     }
     let mut all = vec![[ancestors_key(), state.group.0.to_be_bytes().into(), Vec::new()]];
@@ -75,7 +75,7 @@ pub(crate) fn legacy(state: &State) -> Vec<[Vec<u8>; 3]> {
 /// Adds a field of [`legacy`]. Returns false if the key is of another kind.
 pub(crate) fn merge(state: &mut State, key: &[u8], name: &[u8], value: &[u8]) -> bool {
     let is_inherited =
-        matches!(key.strip_prefix(PREFIX), Some([b'F' | b'f', ..])) && level::ATOMICITY <= state.level;
+        matches!(key.strip_prefix(PREFIX), Some([b'F' | b'f', ..])) && level::V6 <= state.level;
     if is_inherited && field(state, key, name).is_none_or(|known| name == MIN_PENDING && known < value) {
         state.put_object_field(key, Kind::Audit, name, value);
     }

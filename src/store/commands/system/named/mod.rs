@@ -58,7 +58,7 @@ pub(crate) fn once(
         None => Ok(()),
     });
     if let (Err(error), Some(replies)) = (outcome, replies) {
-        write_error(replies, &if level::CAPACITY <= level { with_safe_advice(error) } else { error });
+        write_error(replies, &if level::V5 <= level { with_safe_advice(error) } else { error });
     }
 }
 
@@ -160,8 +160,8 @@ fn recognize(command: &Command<'_>, context: u64, owner: Owner, level: u64) -> (
     let owned = at(level) ^ u64::from(owner.0);
     // The feature level may have risen since the first attempt, and a front end that has not seen that yet
     // sends no owner.
-    let ignored = if level::ATOMICITY <= level && owner == Owner::NONE { Owner::MASK } else { 0 };
-    (owned, move |first| (first ^ owned) & !ignored == 0 || (level::GROUPS..level).any(|it| first == at(it)))
+    let ignored = if level::V6 <= level && owner == Owner::NONE { Owner::MASK } else { 0 };
+    (owned, move |first| (first ^ owned) & !ignored == 0 || (level::V3..level).any(|it| first == at(it)))
 }
 
 /// Handles a *probe*, which a front end sends in place of a command that it has refused, to learn whether an
@@ -188,7 +188,7 @@ fn probe(state: &State, name: &Name<'_>, exec: &Command<'_>) -> Result<CommandEr
 /// over does not know whether the transaction has run in their new group.
 fn without_abort(reply: Vec<u8>, level: u64) -> Vec<u8> {
     match reply.strip_prefix(ABORTED_BECAUSE).filter(|cause| cause.starts_with(b"TRYAGAIN ")) {
-        Some(cause) if level::ATOMICITY <= level => [b"-", cause].concat(),
+        Some(cause) if level::V6 <= level => [b"-", cause].concat(),
         _ => reply,
     }
 }
@@ -235,11 +235,11 @@ fn fingerprint(command: &Command<'_>, level: u64) -> u64 {
         // `PUBLISH` may have a third argument, the number of receivers on the sending node, which must not
         // affect the hash.
         let is_counted =
-            level::METERING <= level && matches!(Op::from_u8(opcode), Some(Op::Publish | Op::Spublish));
+            level::V4 <= level && matches!(Op::from_u8(opcode), Some(Op::Publish | Op::Spublish));
         for (mut arg, is_value) in args.take(if is_counted { 2 } else { usize::MAX }) {
             if is_reference(arg) {
                 arg = &[];
-            } else if is_value && CHUNK_BYTES < arg.len() && level::CAPACITY <= level {
+            } else if is_value && CHUNK_BYTES < arg.len() && level::V5 <= level {
                 large.get_or_insert_default().update(std::mem::take(&mut arg));
             }
             hasher.update(&[1]).update(&(arg.len() as u32).to_le_bytes()).update(arg);

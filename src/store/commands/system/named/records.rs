@@ -58,26 +58,26 @@ pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
         keys::ONE => command.args().next().is_some_and(is_hidden),
         _ => command.keys().any(is_hidden),
     };
-    if is_reserved && level::GROUPS <= state.level { Err(CommandError::ReservedKey) } else { Ok(()) }
+    if is_reserved && level::V3 <= state.level { Err(CommandError::ReservedKey) } else { Ok(()) }
 }
 
 /// The work that the records add to a `FLUSHALL`.
 pub(crate) fn flush_work(state: &State) -> u64 {
     let kept =
         state.table.hidden().len() + state.table.hidden().audit.keys.len() + running_chunks(state).count();
-    if level::GROUPS <= state.level { FLUSH_WORK * kept as u64 } else { 0 }
+    if level::V3 <= state.level { FLUSH_WORK * kept as u64 } else { 0 }
 }
 
 /// Deletes all keys but keeps the records: a retry must not run again after a `FLUSHALL`.
 pub(crate) fn flush_others(state: &mut State) {
     let mut kept = Vec::new();
-    while level::GROUPS <= state.level
+    while level::V3 <= state.level
         && let Some((.., key)) = state.table.hidden().keys.first().cloned()
     {
         let place = state.table.place(&key);
         kept.push((place, state.table.take(place, &key).expect("the index lists only existing records")));
     }
-    while level::GROUPS <= state.level
+    while level::V3 <= state.level
         && let Some(key) = state.table.hidden().audit.keys.first().cloned()
     {
         let place = state.table.place(&key);
@@ -91,7 +91,7 @@ pub(crate) fn flush_others(state: &mut State) {
         kept.extend(state.table.take(place, &key).map(|record| (place, record)));
     }
     // As in Redis, loaded scripts stay.
-    if level::GROUPS <= state.level {
+    if level::V3 <= state.level {
         let key = scripts::cache_key();
         let place = state.table.place(&key);
         kept.extend(state.table.take(place, &key).map(|record| (place, record)));
@@ -258,7 +258,7 @@ pub(crate) fn may_hold_data(reply: &[u8]) -> bool {
 /// are kept.
 pub(crate) fn drop_replies(state: &mut State) {
     let level = state.level;
-    let is_dropped = |reply: &[u8]| may_hold_data(reply) && (level::ATOMICITY <= level || reply[0] != b':');
+    let is_dropped = |reply: &[u8]| may_hold_data(reply) && (level::V6 <= level || reply[0] != b':');
     let quoting = |fields: &Fields| {
         let results = fields.items().iter().filter_map(|field| Recorded::decode(field.value()));
         let results = results.filter(|it| is_dropped(it.reply));

@@ -1,7 +1,9 @@
 //! Converts the recorded replies whose shape depends on the protocol version. RESP2 has a null array, and does not nest pairs.
 
 use super::resp2;
-use crate::commands::types::json::{Json, Path, sums_text};
+use crate::commands::types::json::sums_text;
+use crate::commands::views::json::Json;
+use crate::commands::views::json::Path;
 use quorate_core::base::level;
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, Frames};
@@ -18,7 +20,7 @@ pub(crate) fn convert(command: &Command<'_>, level: u64, reply: &[u8], out: &mut
         }
         Lpop | Rpop if is_null && command.count == 2 => null_array(out),
         Zrank | Zrevrank if is_null && command.count == 3 => null_array(out),
-        FtSearch | FtAggregate | FtInfo | JsonType | JsonNumincrby if level::METERING <= level => {
+        FtSearch | FtAggregate | FtInfo | JsonType | JsonNumincrby if level::V4 <= level => {
             let reshaped = match command.op {
                 FtInfo => flatten_flags(reply),
                 JsonType => reply.strip_prefix(b"*1\r\n").map(Vec::from),

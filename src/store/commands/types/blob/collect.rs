@@ -38,7 +38,7 @@ pub(crate) fn step(state: &mut State) {
 #[inline]
 pub(crate) fn after_command(state: &mut State) {
     if UNCHECKED_MAX <= state.table.blobs_mut().recent_mut().unchecked {
-        if level::METERING <= state.level { collect(state) } else { pack(state) }
+        if level::V4 <= state.level { collect(state) } else { pack(state) }
     }
 }
 
@@ -69,7 +69,7 @@ fn collect(state: &mut State) {
     let recent = state.table.blobs_mut().take_recent();
     let mut retired = recent.released;
     retired.extend(recent.released_before);
-    let (blobs, trims) = (state.table.blobs(), level::ATOMICITY <= state.level);
+    let (blobs, trims) = (state.table.blobs(), level::V6 <= state.level);
     retired.retain(|chunk| if trims { blobs.has_dead_bytes(*chunk) } else { blobs.is_retired(*chunk) });
     retired.arrange();
     retired.dedup();

@@ -23,6 +23,8 @@ pub(crate) mod collect;
 use super::strings::next;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
+use crate::commands::state::builder::Builder;
+use crate::commands::views::blob::{Value, read};
 use crate::error::{CommandError, Outcome};
 use crate::table::Table;
 use crate::table::chunks::{PREFIX, chunk, chunk_key};
@@ -35,55 +37,6 @@ use quorate_resp::blob::{Part, Reference, Window, is_reference, mark_values};
 
 /// The only field of the record that holds the next chunk id.
 const NEXT_ID: &[u8] = b"next";
-
-/// A stored value or an argument, large or not.
-#[derive(Clone, Copy)]
-pub(crate) enum Value<'a> {
-    Inline(&'a [u8]),
-    Large(Reference<'a>),
-}
-
-impl<'a> Value<'a> {
-    /// Interprets the bytes of a string, a field or an argument at a feature level.
-    #[inline]
-    pub fn of(stored: &'a [u8], level: u64) -> Value<'a> {
-        Reference::parse(stored)
-            .filter(|_| level::GROUPS <= level)
-            .map_or(Value::Inline(stored), Value::Large)
-    }
-    pub fn len(self) -> usize {
-        match self {
-            Value::Inline(bytes) => bytes.len(),
-            Value::Large(reference) => reference.len(),
-        }
-    }
-    /// Returns the chunk at `index`, or `None` after the last. All but the last have `CHUNK_BYTES`, except in
-    /// a string that was edited.
-    pub fn chunk(self, table: &'a Table, index: usize) -> Option<&'a [u8]> {
-        match self {
-            Value::Inline(bytes) => bytes.chunks(CHUNK_BYTES).nth(index),
-            Value::Large(reference) => read(table, reference.part(index)?),
-        }
-    }
-    pub fn chunks(self, table: &'a Table) -> impl Iterator<Item = &'a [u8]> {
-        (0..).map_while(move |index| self.chunk(table, index))
-    }
-    pub fn equals(self, table: &'a Table, bytes: &[u8]) -> bool {
-        self.len() == bytes.len()
-            && self.chunks(table).try_fold(bytes, <[u8]>::strip_prefix).is_some_and(<[u8]>::is_empty)
-    }
-}
-
-/// Builds a value from left to right. Its chunks may be garbage collected after the command unless a record
-/// refers to them by then.
-///
-/// Invariant: two neighbouring parts together exceed a chunk, which bounds the length of a reference.
-#[derive(Default)]
-pub(crate) struct Builder {
-    parts: Vec<Part>,
-    /// The bytes after the parts. They are shorter than a chunk.
-    tail: Vec<u8>,
-}
 
 impl Builder {
     pub fn push(&mut self, state: &mut State, mut bytes: &[u8]) {
@@ -180,10 +133,6 @@ pub(crate) fn copy(table: &Table, part: Part) -> Vec<u8> {
     read(table, part).map_or_else(|| vec![0; part.len], <[u8]>::to_vec)
 }
 
-pub(crate) fn read(table: &Table, part: Part) -> Option<&[u8]> {
-    chunk(table, part.chunk)?.get(..part.len)
-}
-
 /// Returns the bytes of a window, as one slice per chunk. Returns `None` if a chunk is gone.
 pub(crate) fn pieces<'t>(table: &'t Table, window: Window<'_>) -> Option<Vec<&'t [u8]>> {
     let window = window.slice(0, window.len);
@@ -229,7 +178,7 @@ pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
     let is_forged = command.op.may_grow()
         && command.args().any(is_reference)
         && mark_values(command.op, command.args()).any(|(arg, is_value)| is_value && is_reference(arg));
-    if is_forged && state.entry.staged.is_none() && level::GROUPS <= state.level {
+    if is_forged && state.entry.staged.is_none() && level::V3 <= state.level {
         return Err(CommandError::ReservedValue);
     }
     Ok(())
@@ -244,5 +193,5 @@ pub(crate) fn fetch(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) ->
 
 /// The longest key, field or member in a script's call or a `RESTORE` payload.
 pub(crate) fn name_bytes_max(level: u64) -> usize {
-    if level < level::CAPACITY { BULK_BYTES_MAX } else { ARGUMENT_BYTES_MAX }
+    if level < level::V5 { BULK_BYTES_MAX } else { ARGUMENT_BYTES_MAX }
 }

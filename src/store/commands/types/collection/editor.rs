@@ -259,7 +259,9 @@ impl<'a> Editor<'a> {
             Target::Rank(rank) => rank,
             Target::Key(key) => self.read().tree(tree).rank(key),
         };
-        crate::commands::resize::source::note_edit(self.state, self.record.key, tree, rank);
+        if let Some(source) = &self.state.local.source {
+            (source.note_edit)(self.state, self.record.key, tree, rank);
+        }
     }
 
     /// Descends from `at` to the target's leaf and applies the splice that `decide` chooses. On the way back

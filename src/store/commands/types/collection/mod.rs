@@ -29,7 +29,7 @@ const UNSORTED_MAX: usize = 1024;
 /// Whether a command on `count` elements sorts them first, so that it need not load a page from disk for
 /// each.
 pub(crate) fn sorts(count: usize, level: u64) -> bool {
-    UNSORTED_MAX < count && level::ATOMICITY <= level
+    UNSORTED_MAX < count && level::V6 <= level
 }
 
 /// The collection at `key`, which must be of this type.

@@ -89,7 +89,7 @@ pub(crate) fn distinct(
     (len, count): (usize, usize),
     level: u64,
 ) -> Result<Vec<usize>, CommandError> {
-    if PICKS_MAX < len.min(count) as u64 && level::ATOMICITY <= level {
+    if PICKS_MAX < len.min(count) as u64 && level::V6 <= level {
         return Err(CommandError::ReplyTooLong { limit: REPLY_BYTES_MAX });
     }
     let mut ranks = shuffled(prng, len, count);

@@ -12,10 +12,10 @@ use super::commands::WEAKEST;
 use super::item::{Content, Item, Kind, Name, Version};
 use super::{Replica, items, view};
 use crate::commands::state::State;
+use crate::commands::state::crdt::HiddenKeys;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Stamp, level};
 use quorate_core::wire::crdt::{Dot, VersionVector};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// One entry deletes hidden keys until it has made this many tombstones.
@@ -26,18 +26,7 @@ const CLOCK_ERROR_MS: u64 = 60_000;
 
 /// Whether an expired key is only hidden on this replica, instead of being deleted on all.
 pub(super) fn is_local(state: &State) -> bool {
-    level::METERING <= state.level && !canary::on(Canary::ExpiryReplicated)
-}
-
-/// A deadline, and the id (dot) of the write that has set it.
-type Deadline = (Stamp, Dot);
-
-/// The keys that have a deadline and no record. This index is derived from the records. Such a key has
-/// expired, or concurrent deletions have left only its deadline.
-#[derive(Default)]
-pub(super) struct HiddenKeys {
-    by_key: BTreeMap<Arc<[u8]>, Deadline>,
-    by_deadline: BTreeSet<(Deadline, Arc<[u8]>)>,
+    level::V4 <= state.level && !canary::on(Canary::ExpiryReplicated)
 }
 
 impl HiddenKeys {

@@ -14,8 +14,8 @@
 
 use super::Replica;
 use super::item::{Change, Content, Item, Kind, Name, Overwrite, Plain, Version};
-use super::merkle::MerkleTree;
 use crate::commands::state::State;
+use crate::commands::state::crdt::merkle::MerkleTree;
 use crate::commands::types::collection::editor::Editor;
 use crate::table::chunks::PREFIX;
 use crate::table::collection::node::Entry;

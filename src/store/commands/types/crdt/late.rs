@@ -16,15 +16,8 @@ use super::commands::WEAKEST;
 use super::item::{Content, Item, Name, Version};
 use super::{Replica, items, view};
 use crate::commands::state::State;
+use crate::commands::state::crdt::repair::Conflict;
 use quorate_core::wire::crdt::{Dot, VersionVector};
-
-/// A late version that needs a corrective write.
-pub(super) struct Conflict {
-    name: Vec<u8>,
-    dot: Dot,
-    /// Whether the version is a count whose beginning was reset by a tombstone that has been collected.
-    has_lost_reset: bool,
-}
 
 /// Whether `tombstone` changes the value that clients see of `version`.
 fn affects(tombstone: &Version, version: &Version) -> bool {

@@ -11,7 +11,7 @@
 //!   other replicas.
 //! - `packets`: merges the updates of other replicas, and collects tombstones.
 //! - `expiry`: hides expired keys, and deletes them once no replica can renew them.
-//! - `repair`, `merkle`: finds and merges the writes that no update has delivered. `late` adds the rules for
+//! - `repair`: finds and merges the writes that no update has delivered. `late` adds the rules for
 //!   the writes of a removed replica.
 
 mod commands;
@@ -20,7 +20,6 @@ mod item;
 mod items;
 mod join;
 mod late;
-mod merkle;
 mod packets;
 mod repair;
 mod view;
@@ -30,82 +29,21 @@ pub(crate) use join::join;
 pub(crate) use packets::apply_internal;
 
 use crate::commands::state::State;
+use crate::commands::state::crdt::merkle::MerkleTree;
+use crate::commands::state::crdt::{Replica, Statistics};
 use crate::table::collection::pages;
 use crate::table::hidden::is_hidden;
 pub(crate) use commands::Execute;
-use merkle::MerkleTree;
 use quorate_core::base::{NodeId, Stamp, level};
 use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_core::wire::crdt::control::{Control, StoreReport};
-use quorate_core::wire::crdt::{Dot, Message, Packets, Report, Update, VersionVector};
+use quorate_core::wire::crdt::{Dot, Message, Report, Update, VersionVector};
 use quorate_resp::events::Class;
 use std::collections::BTreeMap;
 
 /// The size limit of an update, so that it fits a log entry. A larger one is not sent, and the other replicas
 /// fetch its writes by a repair.
 const UPDATE_BYTES_MAX: usize = BULK_BYTES_MAX + commands::NAME_BYTES_MAX + (16 << 10);
-
-/// The metrics of one replica. The counters begin at the node's start.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Statistics {
-    /// The updates of other replicas that were merged without a repair.
-    pub updates: u64,
-    /// The repairs that this replica has completed.
-    pub repairs: u64,
-    /// The bytes of repair requests and answers that this replica has received.
-    pub repair_bytes: u64,
-    /// The tombstones that await collection.
-    pub tombstones: u64,
-}
-
-/// The CRDT state that a store keeps beside its records if its group is eventually consistent.
-pub(crate) struct Replica {
-    me: NodeId,
-    /// The hybrid logical clock: milliseconds, followed by a 16-bit counter. No version has a later time.
-    clock: u64,
-    /// The clock as it is stored in the hidden record. A replay from a snapshot must give each write the time
-    /// that it had before.
-    stored_clock: u64,
-    vector: VersionVector,
-    tree: MerkleTree,
-    /// Invariant: holds the dot and the item's name of every tombstone that `Item::tombstones` returns.
-    pub(crate) tombstones: BTreeMap<Dot, Box<[u8]>>,
-    /// Invariant: for each hash of a key, the number of its fields and members that are not deleted, if there are any.
-    elements: BTreeMap<u64, usize>,
-    /// Invariant: the number of deadline items, tombstones included. If there are none, a write need not look
-    /// up its key's deadline.
-    deadline_items: usize,
-    /// Hints from `prefetch`: a leaf for each range of the keys' hashes, and the id of their collection.
-    leaves: (Vec<pages::Hint>, u64),
-    /// The memory that `prefetch` has yet to load into the CPU cache. Each look-up of an item loads the next
-    /// part.
-    upcoming: crate::table::prefetch::Upcoming,
-    hidden: expiry::HiddenKeys,
-    /// During a merge: the names of the items to restore, each with the dot of its tombstone.
-    wrongly_expired: Vec<(Vec<u8>, Dot)>,
-    /// Whether this replica may write, if it has joined later than the others. The protocol core sets it with
-    /// `Control::Admit`.
-    is_admitted: Option<bool>,
-    /// Whether this replica has lost an earlier state, and has not been admitted since.
-    pub(crate) is_rebuilding: bool,
-    /// This replica's writes that are not yet sent: the vector before them, and their encoded changes.
-    unsent: Option<(VersionVector, Vec<u8>)>,
-    /// The part of a repair that is running, if any.
-    job: Option<repair::Job>,
-    /// The last report that was sent to the protocol core. `boot` and `is_collecting` go into the next one.
-    reported: Report,
-    /// The last `Control::Report` that was sent to the protocol core.
-    reported_control: Option<StoreReport>,
-    /// The node's incarnation.
-    boot: u64,
-    /// Whether the last collection of tombstones stopped at its limit, and has more to do.
-    is_collecting: bool,
-    /// The writes that were stable at the last complete tombstone collection since the node's start.
-    collected: VersionVector,
-    /// The queue of packets for the protocol core. If it is `None`, packets are dropped.
-    pub(crate) packets: Option<Packets>,
-    pub(crate) statistics: Statistics,
-}
 
 /// The state of a replica that a transaction's rollback must restore, apart from the state that is derived
 /// from the items.
@@ -181,7 +119,7 @@ impl Replica {
     /// either has changed.
     fn report_control(&mut self, state: &State) {
         let report = StoreReport { is_admitted: self.is_admitted, first_expired: self.hidden.first() };
-        if level::METERING <= state.level
+        if level::V4 <= state.level
             && let Some(packets) = &self.packets
             && self.reported_control.replace(report) != Some(report)
         {

@@ -10,51 +10,16 @@ use super::item::{Change, Item, put_bytes, take_bytes};
 use super::items::{self, ITEMS, STAGED};
 use super::{Replica, late};
 use crate::commands::state::State;
+use crate::commands::state::crdt::repair::{Answer, Cursor, Job, Merge};
 use crate::table::collection::Key;
 use bytes::{Buf, BufMut};
-use quorate_core::wire::crdt::{ChangeRequest, Changes, Dot, Message, RequestId, Scope, VersionVector};
+use quorate_core::wire::crdt::{ChangeRequest, Changes, Dot, Message, RequestId, Scope};
 
 /// An answer holds at most this many bytes of changes, or one change.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// The most items that one step reads, and the most changes that it merges.
 const READ_PER_STEP: usize = 2048;
 const MERGED_PER_STEP: usize = 128;
-
-pub(super) enum Job {
-    Answer(Box<Answer>),
-    Merge(Merge),
-}
-
-/// The state of an answer to a `ChangeRequest` while its changes are being read.
-pub(super) struct Answer {
-    id: RequestId,
-    /// Whether this is the first answer of the repair. The peer then discards any answers that it has staged.
-    is_first: bool,
-    /// Whether the request asks, from their start, for the leaves that have changed since the repair's
-    /// previous round. Only such an answer can end the repair, and only if it holds all of those changes.
-    may_be_last: bool,
-    /// The writes that the peer already has.
-    known: VersionVector,
-    bytes_max: usize,
-    /// The number of answers that may follow this one. No entry runs between them, so all show the same
-    /// state.
-    further: u64,
-    /// The remaining leaves of the Merkle tree, in reverse order.
-    leaves: Vec<u16>,
-    /// The index of the next item in the tree of all items, or `None` at the start of a leaf.
-    rank: Option<usize>,
-    /// The last version that this answer or the previous one holds.
-    cursor: Cursor,
-    changes: Vec<u8>,
-}
-
-/// A position among all versions.
-#[derive(Default)]
-struct Cursor {
-    order: u64,
-    name: Vec<u8>,
-    dot: Dot,
-}
 
 impl Cursor {
     fn key(&self) -> Key<'_> {
@@ -71,18 +36,6 @@ impl Cursor {
         let (order, name) = (bytes.try_get_u64_le().ok()?, take_bytes(&mut bytes)?.to_vec());
         Some(Cursor { order, name, dot: Dot::decode(&mut bytes)? })
     }
-}
-
-/// The state of the job that merges the staged answers.
-#[derive(Default)]
-pub(super) struct Merge {
-    /// The source's vector in the current answer, its changes, and how many bytes of them are merged.
-    vector: VersionVector,
-    changes: Vec<u8>,
-    done: usize,
-    /// Set if the source is a removed replica. It collects the versions that need a corrective write (see
-    /// `late`).
-    conflicts: Option<Vec<late::Conflict>>,
 }
 
 impl Replica {

@@ -16,60 +16,14 @@ use crate::commands::state::State;
 use crate::commands::types::collection::editor::Editor;
 use crate::commands::types::collection::pass::{self, Span, Subject};
 use crate::commands::types::prefetch::Plan;
-use crate::table::Table;
-use crate::table::collection::{Entry, FieldDeadlines, Key, Reader, Tree, Type};
+use crate::commands::views::hash::{BY_NAME, BY_TIME, Expiring};
+use crate::table::collection::{Entry, FieldDeadlines, Key, Reader, Type};
 use crate::table::locator::Locator;
-use crate::table::record::{Record, View};
 use quorate_core::base::{Arrange, Stamp};
 use quorate_resp::events::Class;
 
-const BY_NAME: usize = 1;
-const BY_TIME: usize = 2;
 /// A purge stops once the keys, names and values that it has freed reach this many bytes.
 const PURGED_BYTES: usize = 8 << 20;
-
-/// A hash with deadlines, as it is seen at one time.
-#[derive(Clone, Copy)]
-pub(crate) struct Expiring<'a> {
-    reader: Reader<'a>,
-    now: Stamp,
-}
-
-impl<'a> Expiring<'a> {
-    pub fn new(reader: Reader<'a>, now: Stamp) -> Expiring<'a> {
-        Expiring { reader, now }
-    }
-    /// All stored fields, expired or not.
-    pub fn stored(self) -> Tree<'a> {
-        self.reader.tree(FIELDS)
-    }
-    /// The field's deadline. Zero if the field has none, or is missing.
-    pub fn deadline(self, key: Key<'_>) -> Stamp {
-        let bytes = self.reader.tree(BY_NAME).get(key).and_then(<[u8]>::first_chunk);
-        bytes.map_or(Stamp::ZERO, |bytes| Stamp(u64::from_le_bytes(*bytes)))
-    }
-    pub fn is_expired(self, key: Key<'_>) -> bool {
-        FieldDeadlines::decode(self.reader.meta()).is_some_and(|all| all.first <= self.now)
-            && (1..=self.now.0).contains(&self.deadline(key).0)
-    }
-    /// The number of expired fields that are still stored.
-    pub fn expired_count(self) -> usize {
-        self.reader.tree(BY_TIME).rank(Key::new(self.now.0.saturating_add(1), &[]))
-    }
-    /// When the next field expires.
-    pub fn next_deadline(self) -> Option<Stamp> {
-        self.reader.tree(BY_TIME).at(self.expired_count()).map(|entry| Stamp(entry.key.order))
-    }
-    #[inline(never)]
-    pub fn len(self) -> usize {
-        self.stored().len().saturating_sub(self.expired_count())
-    }
-    #[inline(never)]
-    pub(super) fn get(self, name: &[u8]) -> Option<&'a [u8]> {
-        let key = Key::hashed(name);
-        self.stored().get(key).filter(|_| !self.is_expired(key))
-    }
-}
 
 /// Converts positions among the visible fields of the hash at `key` into positions among the stored fields,
 /// of which `expired` are not visible.
@@ -83,18 +37,6 @@ pub(super) fn skip_expired(state: &mut State, key: &[u8], expired: usize, ranks:
     // Replace the position of each expired field with the number of visible fields before it.
     gaps.iter_mut().zip(0..).for_each(|(gap, earlier)| *gap = gap.saturating_sub(earlier));
     ranks.iter_mut().for_each(|rank| *rank += gaps.partition_point(|gap| *gap <= *rank));
-}
-
-/// The first time after `now` at which a record that has not expired changes by itself: it expires, or one of its fields does. Zero for
-/// never.
-pub(crate) fn next_expiry(table: &Table, record: &Record, now: Stamp) -> Stamp {
-    let (Some(View::Collection(collection)), Some(_)) = (record.cached_view(), record.field_deadlines())
-    else {
-        return record.deadline();
-    };
-    let of_field = Expiring::new(Reader::new(table, collection), now).next_deadline();
-    let of_key = Some(record.deadline()).filter(|deadline| *deadline != Stamp::ZERO);
-    of_field.into_iter().chain(of_key).min().unwrap_or(Stamp::ZERO)
 }
 
 /// Adds the leaves that a command on this field reads to the prefetch plan.

@@ -11,102 +11,20 @@ pub(crate) mod deadlines;
 pub(crate) mod expiry;
 mod writer;
 
-use super::blob::Value;
 use super::collection::pass::{self, Span, Subject};
 use super::collection::random::{Sample, begin_pair};
 use super::floats::Float;
 use super::strings::next;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
+use crate::commands::views::blob::Value;
+use crate::commands::views::hash::{Expiring, FIELDS, Hash};
 use crate::error::{CommandError, Outcome};
 use crate::numbers::{DIGITS_MAX, decimal, integer, parse_i64};
-use crate::table::Table;
-use crate::table::collection::{Key, Reader, Tree, Type};
-use crate::table::fields::Fields;
-use crate::table::record::{Record, View};
-use deadlines::Expiring;
-use quorate_core::base::Stamp;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use quorate_resp::events::Class;
 use writer::{Expiry, Writer};
-
-/// The number of the collection's tree that holds the fields.
-const FIELDS: usize = 0;
-
-/// A read-only view of a hash in any form. It hides expired fields.
-#[derive(Clone, Copy)]
-pub(crate) enum Hash<'a> {
-    Fields(&'a Table, &'a Fields),
-    Paged(Tree<'a>),
-    Expiring(Expiring<'a>),
-}
-
-impl<'a> Hash<'a> {
-    /// The hash as it is seen at `now`. `None` if the record has another type.
-    #[inline]
-    pub fn of(table: &'a Table, record: &'a Record, now: Stamp) -> Option<Hash<'a>> {
-        match record.view() {
-            View::Hash(fields) => Some(Hash::Fields(table, fields)),
-            View::Collection(collection) if collection.kind() == Type::Hash => {
-                let reader = Reader::new(table, collection);
-                Some(match collection.meta.is_empty() {
-                    true => Hash::Paged(reader.tree(FIELDS)),
-                    false => Hash::Expiring(Expiring::new(reader, now)),
-                })
-            }
-            _ => None,
-        }
-    }
-    pub fn len(self) -> usize {
-        match self {
-            Hash::Fields(_, fields) => fields.len(),
-            Hash::Paged(tree) => tree.len(),
-            Hash::Expiring(hash) => hash.len(),
-        }
-    }
-    /// The number of expired fields that are still stored.
-    pub fn expired_count(self) -> usize {
-        if let Hash::Expiring(hash) = self { hash.expired_count() } else { 0 }
-    }
-    pub fn get(self, name: &[u8]) -> Option<&'a [u8]> {
-        match self {
-            Hash::Fields(table, fields) => fields.get(table.field_mark(name), name),
-            Hash::Paged(tree) => tree.get(Key::hashed(name)),
-            Hash::Expiring(hash) => hash.get(name),
-        }
-    }
-    /// `None` if the field is missing, and zero if it has no deadline.
-    pub fn deadline(self, name: &[u8]) -> Option<Stamp> {
-        self.get(name)?;
-        Some(if let Hash::Expiring(hash) = self { hash.deadline(Key::hashed(name)) } else { Stamp::ZERO })
-    }
-    /// The names and values.
-    pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let (items, entries) = match self {
-            Hash::Fields(_, fields) => (fields.items(), None),
-            Hash::Paged(tree) => (&[][..], Some(tree.iter())),
-            Hash::Expiring(hash) => (&[][..], Some(hash.stored().iter())),
-        };
-        let entries = entries.into_iter().flatten().filter(move |entry| !self.hides(entry.key));
-        let entries = entries.map(|entry| (entry.key.name, entry.value));
-        items.iter().map(|field| (field.name(), field.value())).chain(entries)
-    }
-    /// Whether a stored field has expired.
-    #[inline]
-    fn hides(self, key: Key<'_>) -> bool {
-        matches!(self, Hash::Expiring(hash) if hash.is_expired(key))
-    }
-    /// The stored field at this position.
-    fn at(self, rank: usize) -> Option<(&'a [u8], &'a [u8])> {
-        let tree = match self {
-            Hash::Fields(_, fields) => return fields.items().get(rank).map(|it| (it.name(), it.value())),
-            Hash::Paged(tree) => tree,
-            Hash::Expiring(hash) => hash.stored(),
-        };
-        tree.at(rank).map(|entry| (entry.key.name, entry.value))
-    }
-}
 
 /// The hash at `key`.
 pub(crate) fn read<'s>(state: &'s State, key: &[u8]) -> Result<Option<Hash<'s>>, CommandError> {

@@ -1,9 +1,10 @@
 //! [`Writer`]: changes a hash in any of its storage forms, and converts it to another form when needed. A small hash is one record (`Fields`). A large one is a collection, which is a tree of pages (`Paged`), and so is one whose fields have deadlines (`Expiring`).
 
-use super::deadlines::{self, Expiring};
+use super::deadlines::{self};
 use super::{FIELDS, Hash};
 use crate::commands::state::State;
 use crate::commands::types::collection::editor::Editor;
+use crate::commands::views::hash::Expiring;
 use crate::error::{CommandError, Outcome};
 use crate::table::collection::{Key, Type};
 use crate::table::fields::{Fields, ORDERED_MAX};
@@ -84,7 +85,7 @@ impl<'k> Writer<'k> {
             state.table.insert(place, Record::hash(place.mark, key, fields, Stamp::ZERO));
             return Ok(true);
         };
-        if is_large && level::GROUPS <= state.level {
+        if is_large && level::V3 <= state.level {
             self.convert(state);
         }
         Ok(is_new)

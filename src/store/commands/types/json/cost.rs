@@ -3,10 +3,11 @@
 //! A parsed document counts one unit of work per byte, and an argument a quarter of that. Either counts at
 //! least 16 for each `[` and `{`. Scanned or skipped text counts a quarter of a unit per byte.
 
-use super::parser::Dialect;
-use super::{Json, Path, level3};
+use super::{Json, Path};
 use crate::commands::state::State;
 use crate::commands::syntax;
+use crate::commands::views::json::level3;
+use crate::commands::views::json::parser::Dialect;
 use crate::commands::work::WORK_MAX;
 use crate::error::{CommandError, Outcome};
 use quorate_core::base::level;
@@ -45,7 +46,7 @@ pub(super) struct Cost {
     /// The bytes of the stored documents that were parsed.
     parsed_bytes: usize,
     /// All work other than parsing stored documents and visiting values. Invariant: 0 below
-    /// `level::METERING`.
+    /// `level::V4`.
     other_work: usize,
 }
 
@@ -81,7 +82,7 @@ impl Cost {
     pub fn parse_target(&mut self, text: &[u8]) -> Result<Path, CommandError> {
         let path = self.parse_path(text)?;
         if path.dialect == Dialect::Level3
-            && self.level == level::CAPACITY
+            && self.level == level::V5
             && let Some(name) = level3::misread_condition(&path.segments)
         {
             return Err(CommandError::text(format!(

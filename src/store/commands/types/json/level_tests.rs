@@ -1,5 +1,5 @@
-//! Tests that JSON commands agree across the feature levels 3 (`GROUPS`), 4 (`METERING`), 5 (`CAPACITY`) and
-//! 6 (`ATOMICITY`).
+//! Tests that JSON commands agree across the feature levels 3 (`GROUPS`), 4 (`V4`), 5 (`CAPACITY`) and
+//! 6 (`V6`).
 //!
 //! Level 5 gives the result of level 4 for syntax that level 4 accepts (counted as `kept`), and the result of
 //! level 3 for the rest of level 3's syntax (`repaired`). Level 6 refuses that rest. In the lists of
@@ -9,7 +9,7 @@ use super::Path;
 use super::tests::{DOCUMENT, ask, damaged_path, random_path, store_at, text_of};
 use quorate_core::base::{Prng, level};
 
-const LEVELS: [u64; 3] = [level::GROUPS, level::METERING, level::CAPACITY];
+const LEVELS: [u64; 3] = [level::V3, level::V4, level::V5];
 
 #[test]
 fn generated_commands_get_the_result_of_level_4_or_else_of_level_3() {
@@ -19,7 +19,7 @@ fn generated_commands_get_the_result_of_level_4_or_else_of_level_3() {
     let (commands, odd) = (Vec::from_iter(COMMANDS.split(';')), Vec::from_iter(ODD_PATHS.split(';')));
     let document = DOCUMENT.replace(r#""c":"#, r#""a=b":[1],"c~":2,"d":{"a b":1},"c":"#);
     let (prng, mut stores) = (&mut Prng::from_seed(3), LEVELS.map(|level| store_at(level, &document)));
-    let newest = &mut store_at(level::ATOMICITY, &document);
+    let newest = &mut store_at(level::V6, &document);
     let (mut kept, mut repaired) = (0, 0);
     for round in 0..12_000 {
         let path = match round % 8 {
@@ -44,7 +44,7 @@ fn generated_commands_get_the_result_of_level_4_or_else_of_level_3() {
         if !four.0.starts_with('-') {
             assert_eq!(five, four, "{argv:?}");
             kept += 1;
-        } else if matches(level::METERING).is_none_or(|found| Some(found) == matches(level::GROUPS)) {
+        } else if matches(level::V4).is_none_or(|found| Some(found) == matches(level::V3)) {
             // Level 5 still refuses one kind of path, to protect the document. The next test covers it.
             let is_refused = three.0.starts_with('-') || five.0.contains("is not a supported condition");
             assert!(is_refused || five == three, "{argv:?}: {five:?} {three:?}");
@@ -65,7 +65,7 @@ fn generated_commands_get_the_result_of_level_4_or_else_of_level_3() {
 #[test]
 fn a_write_refuses_an_unknown_operator_that_would_select_everything() {
     let document = r#"[{"id":1,"shirt size":2},{"id":3,"first name":"a"}]"#;
-    let store = &mut store_at(level::CAPACITY, document);
+    let store = &mut store_at(level::V5, document);
     for condition in
         ["@.id not in [1,2]", "@.id IN [1,2]", "@.id contains ['x']", "@.id is null", "@[?@.id eq 1]"]
     {
@@ -88,7 +88,7 @@ fn a_write_refuses_an_unknown_operator_that_would_select_everything() {
 
 #[test]
 fn the_newer_commands_take_the_paths_of_level_3() {
-    let store = &mut store_at(level::CAPACITY, r#"{"a=b":[true]}"#);
+    let store = &mut store_at(level::V5, r#"{"a=b":[true]}"#);
     assert_eq!(ask(store, &["JSON.TOGGLE", "d", "$.a=b[0]"]), "[:0]");
     assert_eq!(ask(store, &["JSON.ARRINDEX", "d", "$.a=b", "false"]), "[:0]");
 }
@@ -96,7 +96,7 @@ fn the_newer_commands_take_the_paths_of_level_3() {
 #[test]
 fn level_6_refuses_an_unknown_operator_and_accepts_a_name_that_looks_like_one() {
     let document = r#"[{"id":1,"shirt size":2,"sha-256":"x"},{"id":3,"logged in":true,"shirt":0}]"#;
-    let store = &mut store_at(level::ATOMICITY, document);
+    let store = &mut store_at(level::V6, document);
     const CONDITIONS: &str = "@.id not in [1,2];@.id frob [1];@.id defined;@.id mod 2==1;@.id%2==1;@.id+1>2;@.id-1==0;\
         @.absent is null;@.id in [1] && @.shirt size==2;count($[?@.id eq 1])>0";
     for condition in CONDITIONS.split(';') {

@@ -1,60 +1,41 @@
-//! JSON documents, with the commands and replies of RedisJSON.
+//! The commands of RedisJSON. `views::json` has the documents and the paths.
 //!
-//! - `value`, `members`: a parsed document.
-//! - `path`, `parser`, `level3`, `ambiguous`: paths. `select`, `filter`: their evaluation.
 //! - `read`, `write`, `edit`: the commands. `cost`: their work.
 //! - `scan`, `splice`: writes at a path of names and indexes, which edit the stored text.
-//!
-//! A document is a record of `Kind::Json` with one field, which holds its compact text in square brackets, in chunks if it is large.
-//! With the brackets it is the reply to `JSON.GET key $`, so reading a whole document parses nothing.
 
-mod ambiguous;
 mod cost;
 mod edit;
-mod filter;
-mod level3;
 #[cfg(test)]
 mod level_tests;
-mod members;
-mod parser;
-mod path;
 mod read;
 mod scan;
-mod select;
 mod splice;
 #[cfg(test)]
 mod splice_tests;
 #[cfg(test)]
 mod tests;
-mod value;
 mod write;
 
 pub(crate) use cost::Indexing;
-pub(crate) use path::Path;
-pub(crate) use select::VISITS_MAX;
-pub(crate) use value::Json;
 pub(crate) use write::{normalize, put_text, sums_text};
 
-use super::blob::Value;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
+use crate::commands::views::blob::Value;
+use crate::commands::views::json::parser::Dialect;
+use crate::commands::views::json::{FIELD, Json, Path, joined, parse_bracketed, stored_in};
 use crate::commands::work;
 use crate::error::{CommandError, Outcome};
 use crate::table::Table;
-use crate::table::fields::Fields;
-use crate::table::record::{Kind, Record, View};
+use crate::table::record::Kind;
 use cost::Cost;
-use parser::Dialect;
-use quorate_core::base::level;
 use quorate_core::limits::MIB;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
-use std::borrow::Cow;
 
 /// The size limit of a document, because every replica parses a whole document in one step. Changing it needs
 /// a new feature level.
 const DOCUMENT_BYTES_MAX: usize = 16 * MIB;
-const FIELD: &[u8] = b"json";
 
 pub(crate) fn run(
     state: &mut State,
@@ -75,30 +56,6 @@ pub(crate) fn run(
     outcome
 }
 
-/// The document that a record holds, if it holds one.
-pub(crate) fn document(table: &Table, record: &Record) -> Option<Json> {
-    let View::Object(Kind::Json, fields) = record.view() else { return None };
-    parse_bracketed(&joined(table, stored_in(table, fields))).ok()
-}
-
-/// The number of bytes that [`document`] parses.
-pub(crate) fn document_bytes(table: &Table, record: &Record) -> usize {
-    match record.view() {
-        View::Object(Kind::Json, fields) => stored_in(table, fields).len(),
-        _ => 0,
-    }
-}
-
-/// The compact text of a document.
-pub(crate) fn text(table: &Table, fields: &Fields) -> Vec<u8> {
-    let bracketed = joined(table, stored_in(table, fields));
-    bracketed.get(1..bracketed.len().saturating_sub(1)).unwrap_or_default().into()
-}
-
-fn stored_in<'a>(table: &Table, fields: &'a Fields) -> Value<'a> {
-    Value::of(fields.get(table.field_mark(FIELD), FIELD).unwrap_or_default(), level::GROUPS)
-}
-
 /// The text of the document of `key`, in brackets.
 fn stored<'s>(state: &'s State, key: &[u8]) -> Result<Option<Value<'s>>, CommandError> {
     Ok(state.look_object(key, Kind::Json)?.map(|fields| stored_in(&state.table, fields)))
@@ -112,17 +69,6 @@ fn parse_stored(table: &Table, text: Value<'_>, cost: &mut Cost) -> Result<Json,
     let text = joined(table, text);
     cost.add_document(&text)?;
     parse_bracketed(&text)
-}
-
-pub(crate) fn parse_bracketed(text: &[u8]) -> Result<Json, CommandError> {
-    Json::parse(text.get(1..text.len().saturating_sub(1)).unwrap_or_default())
-}
-
-fn joined<'a>(table: &'a Table, value: Value<'a>) -> Cow<'a, [u8]> {
-    match value {
-        Value::Inline(bytes) => bytes.into(),
-        Value::Large(_) => value.chunks(table).collect::<Vec<_>>().concat().into(),
-    }
 }
 
 /// Parses the optional path in the last argument. The default is the root as a legacy path (one without a

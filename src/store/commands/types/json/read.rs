@@ -1,12 +1,12 @@
 //! The JSON commands that only read documents. A *legacy* path lacks the leading `$`, and gives one value
 //! instead of an array of all matches.
 
-use super::value::{Style, Text};
 use super::{Cost, Dialect, Json, Path, last_path, load, no_key, no_path, parse_stored, stored};
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
-use crate::commands::types::blob::Value;
 use crate::commands::types::strings::next;
+use crate::commands::views::blob::Value;
+use crate::commands::views::json::value::{Style, Text};
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use indexmap::IndexMap;
@@ -228,9 +228,9 @@ fn arrindex(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
             reply.null();
             continue;
         };
-        super::select::count(
+        crate::commands::views::json::select::count(
             &mut cost.visits,
-            elements.len() * (1 + text.len() / super::select::VISIT_BYTES),
+            elements.len() * (1 + text.len() / crate::commands::views::json::select::VISIT_BYTES),
         )?;
         let at =
             |index| super::edit::from_start(index, elements.len()).clamp(0, elements.len() as i64) as usize;

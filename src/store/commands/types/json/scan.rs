@@ -4,9 +4,9 @@
 //! The chunks of a large text are divided into *blocks*. A cached *summary* of a block's brackets and commas
 //! lets later scans skip the block without reading it.
 
-use super::path::{Segment, Selector};
-use super::value::Json;
-use crate::commands::types::blob::Value;
+use crate::commands::views::blob::Value;
+use crate::commands::views::json::path::{Segment, Selector};
+use crate::commands::views::json::value::Json;
 use crate::table::Table;
 use crate::table::chunks::summaries::{BlockSummaries, BlockSummary, Lexer};
 use std::ops::Range;

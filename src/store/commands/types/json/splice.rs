@@ -5,11 +5,13 @@
 //! nothing, and `write` edits the parsed document instead.
 
 use super::scan::{Scan, Target};
-use super::value::DEPTH_MAX;
 use super::write::{Mode, check_size, sum};
 use super::{Cost, Dialect, FIELD, Json, Path, stored};
 use crate::commands::state::State;
-use crate::commands::types::blob::{Builder, CHUNK_BYTES, Value};
+use crate::commands::state::builder::Builder;
+use crate::commands::types::blob::CHUNK_BYTES;
+use crate::commands::views::blob::Value;
+use crate::commands::views::json::value::DEPTH_MAX;
 use crate::error::{CommandError, Outcome};
 use crate::table::record::Kind;
 use quorate_core::base::level;
@@ -160,7 +162,7 @@ fn store(state: &mut State, key: &[u8], Edit(range, text): Edit) -> Outcome {
         }
         None => return Err(super::no_key()),
     };
-    let old = Value::of(&field, level::GROUPS);
+    let old = Value::of(&field, level::V3);
     check_size((old.len() - range.len() + text.len()).saturating_sub(2))?;
     if state.entry.memory_max != 0
         && state.is_full_by((copied + text.len()).saturating_sub(range.len()) as u64)

@@ -1,13 +1,13 @@
 //! Tests that editing the stored JSON text in place gives the same result as editing the parsed document.
 //!
 //! A large document is stored in chunks, and a *summary* is cached information about a chunk's JSON
-//! structure. `METERING` is feature level 4.
+//! structure. `V4` is feature level 4.
 
 use super::tests::{ask, store_at};
 use super::{Json, joined, stored};
 use crate::Store;
 use crate::tests::support::keyspace;
-use quorate_core::base::{Prng, level::METERING};
+use quorate_core::base::{Prng, level::V4};
 use serde_json::{Value, json};
 
 const NAMES: [&str; 6] = ["a", "ab", "", "é", "q\"", "],\\"];
@@ -65,7 +65,7 @@ fn an_edit_of_the_text_equals_that_of_the_parsed_document_with_or_without_summar
         let document =
             json!({ "a": Value::from_iter((0..elements).map(|_| value(prng, 3, bytes))), "ab": {} })
                 .to_string();
-        let [mut warm, mut cold, mut parsing] = [(); 3].map(|()| store_at(METERING, &document));
+        let [mut warm, mut cold, mut parsing] = [(); 3].map(|()| store_at(V4, &document));
         // A search index forces this store to parse the document for every edit.
         assert_eq!(ask(&mut parsing, &["FT.CREATE", "i", "ON", "JSON", "SCHEMA", "$.none", "TAG"]), "+OK");
         for _ in 0..if bytes < 100 { 600 } else { 60 } {
@@ -109,7 +109,7 @@ fn an_edit_of_the_text_equals_that_of_the_parsed_document_with_or_without_summar
 #[test]
 fn an_append_to_a_large_document_rewrites_at_most_two_chunks() {
     let turns = Json::Array(vec![Json::String("y".repeat(100).into()); 5_000]).to_text();
-    let mut store = store_at(METERING, &format!(r#"{{"turns":{turns},"after":{turns}}}"#));
+    let mut store = store_at(V4, &format!(r#"{{"turns":{turns},"after":{turns}}}"#));
     let next_chunk =
         |store: &mut Store| crate::commands::types::blob::next_id(&keyspace(store).state).unwrap();
     // The first append splits a full chunk.

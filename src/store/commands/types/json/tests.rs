@@ -1,9 +1,10 @@
 //! Tests JSON paths against a reference library and RedisJSON's rules, at the feature levels 3 (`GROUPS`) and
-//! 4 (`METERING`), and the limits on documents and work.
+//! 4 (`V4`), and the limits on documents and work.
 
-use super::path::{PATH_BYTES_MAX, PATH_DEPTH_MAX};
-use super::value::DEPTH_MAX;
-use super::{Cost, DOCUMENT_BYTES_MAX, Json, Path, level3};
+use super::{Cost, DOCUMENT_BYTES_MAX, Json, Path};
+use crate::commands::views::json::level3;
+use crate::commands::views::json::path::{PATH_BYTES_MAX, PATH_DEPTH_MAX};
+use crate::commands::views::json::value::DEPTH_MAX;
 use crate::tests::support::{OPTIONS, call, command, entry_after};
 use crate::tests::transactions::{restore, snapshot};
 use crate::transcript::render;
@@ -20,7 +21,7 @@ pub(super) fn ask(store: &mut Store, argv: &[&str]) -> String {
     call(store, Stamp(1000), 0, &argv.iter().map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>())
 }
 
-const LEVELS: [u64; 2] = [level::GROUPS, level::METERING];
+const LEVELS: [u64; 2] = [level::V3, level::V4];
 
 /// A store at this feature level that holds `document` under the key `d`.
 pub(super) fn store_at(level: u64, document: &str) -> Store {
@@ -89,7 +90,7 @@ fn damaged_paths_are_refused_or_leave_a_valid_document() {
     let (mut prng, mut store, mut valid) = (Prng::from_seed(2), Store::new(OPTIONS), 0);
     for round in 0..6000 {
         let path = damaged_path(&mut prng).into_bytes();
-        if Path::parse(&path, level::METERING).is_ok() {
+        if Path::parse(&path, level::V4).is_ok() {
             valid += 1;
             ask(&mut store, &["JSON.SET", "d", "$", DOCUMENT]);
             let name = ["JSON.SET", "JSON.MERGE", "JSON.ARRAPPEND", "JSON.NUMINCRBY", "JSON.DEL"][round % 5];
@@ -104,8 +105,8 @@ fn damaged_paths_are_refused_or_leave_a_valid_document() {
 #[test]
 fn paths_have_limits() {
     let nested = |depth: usize| format!("$[?{}@{}]", "(".repeat(depth - 1), ")".repeat(depth - 1));
-    let refusal = |text: &str| Path::parse(text.as_bytes(), level::METERING).unwrap_err().to_string();
-    assert!(Path::parse(nested(PATH_DEPTH_MAX).as_bytes(), level::METERING).is_ok());
+    let refusal = |text: &str| Path::parse(text.as_bytes(), level::V4).unwrap_err().to_string();
+    assert!(Path::parse(nested(PATH_DEPTH_MAX).as_bytes(), level::V4).is_ok());
     assert!(refusal(&nested(PATH_DEPTH_MAX + 1)).contains("nested deeper than 6"));
     assert!(refusal(&"a".repeat(PATH_BYTES_MAX + 1)).contains("1025 bytes exceed the limit of 1024"));
     assert!(refusal("$[?match(@, 'a')]").contains("only supported functions"));
@@ -201,7 +202,7 @@ fn filters_select_what_redisjson_selects() {
         ("false || true && @.id < 2", "1"),
         ("@.id < 18446744073709551616 && !@.t[99999999999999999999]", "1 2 3"),
     ] {
-        let path = Path::parse(format!("$[?({filter})].id").as_bytes(), level::METERING).unwrap();
+        let path = Path::parse(format!("$[?({filter})].id").as_bytes(), level::V4).unwrap();
         assert_eq!(selected(&path, ROWS), ids, "{filter}");
     }
 }
@@ -211,7 +212,7 @@ fn other_syntax_is_refused() {
     const PATHS: &str = "$[?@.a b];$[?@.a and @.b];$[?@.a not in [1]];$[?@.a IN [1]];$[?@.a contains ['x']];$[?@.a\u{a0}in\u{a0}[1]];\
         $[?@.a =~ 'x'];$[?@.a + 1 > 2];$[?@.a=1];$[?abs(@)>1];$[?length(!@)];$.a.length();$.a~;$~;-$.a;$.a*2;$.a==1;$[?@.a|b];$.;$...a;$[];$[01];";
     for text in PATHS.split(';') {
-        assert!(Path::parse(text.as_bytes(), level::METERING).is_err(), "{text}");
+        assert!(Path::parse(text.as_bytes(), level::V4).is_err(), "{text}");
     }
 }
 
@@ -281,7 +282,7 @@ fn level_3_keeps_its_results() {
 fn objects_of_any_size_keep_their_order_and_the_last_of_equal_names() {
     for count in 2..40 {
         let middle: String = (2..count).map(|n| format!(r#""k{n}":{{"k{n}":[{n}]}},"#)).collect();
-        let mut store = store_at(level::METERING, &format!(r#"{{"z":0,{middle}"y":1,"z":2}}"#));
+        let mut store = store_at(level::V4, &format!(r#"{{"z":0,{middle}"y":1,"z":2}}"#));
         ask(&mut store, &["JSON.MERGE", "d", "$", r#"{"b":3,"y":null,"a":4}"#]);
         assert_eq!(text_of(&mut store), format!(r#"{{"z":2,{middle}"b":3,"a":4}}"#));
     }

@@ -1,18 +1,19 @@
 //! The commands that change JSON documents. Unless `splice` can edit the stored text directly, a command
 //! edits a parsed copy and stores its text. A command that fails changes nothing.
 
-use super::path::{Segment, Selector};
-use super::select::{Locations, count, follow};
 use super::splice::Site;
-use super::value::{DEPTH_MAX, Style, Text, too_deep};
 use super::{
     Cost, DOCUMENT_BYTES_MAX, Dialect, FIELD, Indexing, Json, Path, joined, last_path, load, no_key, no_path,
     stored,
 };
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
-use crate::commands::types::blob::{Builder, Value};
+use crate::commands::state::builder::Builder;
 use crate::commands::types::strings::next;
+use crate::commands::views::blob::Value;
+use crate::commands::views::json::path::{Segment, Selector};
+use crate::commands::views::json::select::{Locations, count, follow};
+use crate::commands::views::json::value::{DEPTH_MAX, Style, Text, too_deep};
 use crate::error::{CommandError, Outcome};
 use crate::table::record::Kind;
 use indexmap::IndexMap;

@@ -3,6 +3,7 @@
 
 use super::error::ModelError;
 use crate::commands::state::State;
+use crate::commands::state::model::{Contribution, Round};
 use crate::error::CommandError;
 use crate::table::model::{HEADER, HEADER_BYTES, Model, ROUND_BYTES, Settings, WORKER_BYTES};
 use crate::table::record::Kind;
@@ -67,31 +68,6 @@ impl Model {
         };
         Round { first_at, digest, workers: (0..count).map(contribution).collect() }
     }
-}
-
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Round {
-    /// When the round's first vector arrived, or zero.
-    pub first_at: Stamp,
-    /// The hash of the aggregate.
-    pub digest: [u8; 32],
-    pub workers: Vec<Contribution>,
-}
-
-/// One worker's part in a round.
-#[derive(Clone, Copy, PartialEq, Debug, Default)]
-pub(crate) struct Contribution {
-    /// Identifies the vector that the worker pushed for this round. A late vector is aggregated in a later
-    /// round.
-    pub fingerprint: Option<[u8; 16]>,
-    /// How many rounds late the worker's vector in this round was. `None` if the worker has no vector in this
-    /// round.
-    pub lag: Option<u8>,
-    /// How far the worker's vector lies from the aggregate. It is set when the round is aggregated, like
-    /// `weight`.
-    pub distance: f64,
-    /// The weight that the aggregation has given the worker's vector.
-    pub weight: f64,
 }
 
 /// A field of the model at `key`.

@@ -4,16 +4,18 @@
 //! No command runs between the steps of a [`Job`], so the model cannot change under it. Work is estimated in
 //! *pairs*, that is, comparisons of two values.
 
-use super::access::Round;
 use super::push::now;
-use super::vectors::{self, CHUNK_VALUES, Vector};
+use super::vectors::{self, CHUNK_VALUES};
 use crate::commands::state::State;
-use crate::commands::types::blob::{Builder, collect};
+use crate::commands::state::model::Round;
+use crate::commands::state::model::Vector;
+use crate::commands::state::model::{Job, Phase, Progress, Storing};
+use crate::commands::types::blob::collect;
 use crate::table::model::{Model, Settings};
 use crate::values::Unreadable;
 use quorate_learn::aggregate::{Aggregation, BLOCK, Outcome};
 use quorate_learn::descent::Descent;
-use quorate_learn::detect::{self, Queue, WorkerSample};
+use quorate_learn::detect::{self, WorkerSample};
 use quorate_learn::encoding::bytes_of;
 use quorate_resp::events::Class;
 use std::mem::take;
@@ -31,14 +33,6 @@ const PAIRS_PER_SEARCH_WORK: u64 = 8;
 /// The pairs in one unit of an entry's work.
 const PAIRS_PER_WORK: u64 = 64;
 const PUBLISHED_KEY_BYTES_MAX: usize = 256;
-
-/// This replica's aggregation in progress. It is not part of the replicated state.
-#[derive(Default)]
-pub(crate) struct Progress {
-    job: Option<Box<Job>>,
-    /// The queue through which fault detection receives each aggregated round's distances and weights.
-    pub(crate) rounds: Option<Queue<detect::Round>>,
-}
 
 impl Progress {
     fn publish(&self, key: &[u8], members: &[usize], outcome: &Outcome) {
@@ -58,35 +52,6 @@ impl Progress {
     pub fn restart(&mut self) {
         self.job = None;
     }
-}
-
-/// The aggregation of the round `model.aggregated`.
-struct Job {
-    key: Vec<u8>,
-    model: Model,
-    round: Round,
-    /// The workers that have a vector in the round.
-    members: Vec<usize>,
-    phase: Phase,
-}
-
-enum Phase {
-    Aggregate(Box<Aggregation>),
-    Store(Box<Storing>),
-    Free(Vec<Vector>),
-}
-
-#[derive(Default)]
-struct Storing {
-    outcome: Outcome,
-    /// The round was abandoned, so the parameters and their velocity do not change.
-    is_abandoned: bool,
-    /// The index of the next chunk to store and hash.
-    next: usize,
-    hasher: blake3::Hasher,
-    aggregate: Builder,
-    parameters: Builder,
-    velocity: Builder,
 }
 
 /// Whether a model's timer is due. It stays due until the last step of the model's job.

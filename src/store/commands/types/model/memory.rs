@@ -10,7 +10,7 @@ use quorate_core::base::level;
 
 /// Fails unless a further model can reserve this many bytes.
 pub(super) fn admit_model(state: &State, bytes: u64) -> Outcome {
-    if state.entry.memory_max == 0 || state.level < level::METERING {
+    if state.entry.memory_max == 0 || state.level < level::V4 {
         return Ok(());
     }
     let free = |limit: Limit| limit.free(state.level).min(limit.bytes.saturating_sub(limit.reserved.total));
@@ -29,7 +29,7 @@ pub(super) fn admit_vector(state: &State, settings: &Settings, is_early: bool) -
     // The chunks of an uploaded vector are already counted.
     let growth = if state.entry.staged.is_some() { FIELD_BYTES } else { settings.vector_bytes() };
     let refuses = |limit: Limit| (is_early || !limit.covers_models()) && limit.free(state.level) < growth;
-    if state.entry.memory_max != 0 && level::METERING <= state.level && state.find_limit(refuses).is_some() {
+    if state.entry.memory_max != 0 && level::V4 <= state.level && state.find_limit(refuses).is_some() {
         return Err(state.out_of_memory());
     }
     Ok(())

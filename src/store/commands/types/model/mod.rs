@@ -22,7 +22,7 @@ mod push;
 mod read;
 mod vectors;
 
-pub(crate) use job::{Progress, has_work, work_step};
+pub(crate) use job::{has_work, work_step};
 pub(crate) use memory::admit_copy;
 
 use super::strings::next;

@@ -1,10 +1,12 @@
 //! `MODEL.CREATE`, and the parsing of options.
 
 use super::error::ModelError;
-use super::vectors::{self, Vector};
+use super::vectors::{self};
 use super::{memory, number, quoted};
 use crate::commands::state::State;
-use crate::commands::types::blob::{Builder, CHUNK_BYTES};
+use crate::commands::state::builder::Builder;
+use crate::commands::state::model::Vector;
+use crate::commands::types::blob::CHUNK_BYTES;
 use crate::error::{CommandError, Outcome};
 use crate::table::model::{META, Model, Settings};
 use crate::table::record::Kind;
@@ -69,7 +71,7 @@ fn parse_first<'a, const N: usize>(
 }
 
 pub(super) fn create(state: &mut State, key: &[u8], args: Args<'_>) -> Outcome {
-    let has_all = level::METERING <= state.level;
+    let has_all = level::V4 <= state.level;
     let [first @ .., arc, bucket, trusted] =
         parse_first::<15>(args, &OF_CREATE[..if has_all { 15 } else { 12 }])?;
     let [dimension, workers, faulty, rule, nnm, clip, rate, momentum, deadline, staleness, init, meta] =

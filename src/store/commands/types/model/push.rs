@@ -2,9 +2,10 @@
 //! *round*, and its rounds close in order.
 
 use super::error::ModelError;
-use super::vectors::{self, Vector};
+use super::vectors::{self};
 use super::{job, memory, number};
 use crate::commands::state::State;
+use crate::commands::state::model::Vector;
 use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::table::model::{Model, NUMBER_MAX};

@@ -1,12 +1,14 @@
 //! `MODEL.AGGREGATE`, `MODEL.PARAMS` and `MODEL.INFO`. They only validate `BLOCK`; `front::blocking` waits.
 
-use super::access::{Contribution, field};
+use super::access::field;
 use super::error::ModelError;
 use super::number;
 use super::options::parse;
-use super::vectors::{self, Vector};
+use super::vectors::{self};
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
+use crate::commands::state::model::Contribution;
+use crate::commands::state::model::Vector;
 use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::table::model::{META, Model, NUMBER_MAX, Settings};

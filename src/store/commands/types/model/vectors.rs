@@ -4,7 +4,10 @@ use super::access::field;
 use super::error::ModelError;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
-use crate::commands::types::blob::{Builder, CHUNK_BYTES, Value, put_chunk};
+use crate::commands::state::builder::Builder;
+use crate::commands::state::model::Vector;
+use crate::commands::types::blob::{CHUNK_BYTES, put_chunk};
+use crate::commands::views::blob::Value;
 use crate::table::record::Kind;
 use quorate_core::base::level;
 use quorate_learn::aggregate::check_bytes;
@@ -14,19 +17,6 @@ use quorate_resp::blob::Reference;
 pub(super) const CHUNK_VALUES: usize = CHUNK_BYTES / 4;
 const INLINE_INPUT_BYTES_MAX: usize = 1024;
 static ZEROS: [u8; CHUNK_BYTES] = [0; _];
-
-/// Names a vector within its model.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Vector {
-    Input {
-        round: u64,
-        worker: usize,
-    },
-    Aggregate(u64),
-    Parameters(u64),
-    /// The momentum buffer that led to this version.
-    Velocity(u64),
-}
 
 impl Vector {
     /// The name of its field: a letter, the round or version as u64, and the worker as u8.
@@ -53,7 +43,7 @@ pub(super) struct Checked<'a> {
 
 /// Models exist only at a feature level that has large values.
 fn value_of(stored: &[u8]) -> Value<'_> {
-    Value::of(stored, level::GROUPS)
+    Value::of(stored, level::V3)
 }
 
 pub(super) fn check<'a>(

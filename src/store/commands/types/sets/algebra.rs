@@ -116,7 +116,7 @@ pub(crate) fn sources<'s, 'k>(
     read: impl Fn(&[u8]) -> Result<Reader<'s>, CommandError>,
 ) -> Result<Vec<Source<'k>>, CommandError> {
     let keeps_repeats =
-        level < level::METERING || matches!(op, Op::Zunion | Op::Zunionstore | Op::Zinter | Op::Zinterstore);
+        level < level::V4 || matches!(op, Op::Zunion | Op::Zunionstore | Op::Zinter | Op::Zinterstore);
     let (mut sources, mut ids, mut repeated) = (Vec::new(), SortedMap::new(), 0);
     for key in keys {
         let (members, next) = (read(key)?, sources.len());
@@ -168,7 +168,7 @@ impl<'k> Combination<'k> {
     /// Returns the members of the result, sorted by hash. If they are too large for a reply, marks the reply
     /// as overflowed and returns `None`.
     pub fn members(&self, state: &mut State, reply: &mut Reply<'_>) -> Option<Members> {
-        let bytes_max = if level::ATOMICITY <= state.level { REPLY_BYTES_MAX } else { usize::MAX };
+        let bytes_max = if level::V6 <= state.level { REPLY_BYTES_MAX } else { usize::MAX };
         let wanted = |result: &Gathered| if result.members.is_some() { usize::MAX } else { 0 };
         let members = self.gather(state, Gathered::up_to(bytes_max), wanted, reply).members;
         if members.is_none() {
@@ -278,7 +278,7 @@ impl Effort {
         for (other, (removed, name_bytes)) in sources[1..].iter().zip(&self.subtractions) {
             // Older feature levels charge a lookup for each pair of a member and a key, and later replies
             // depend on the charge.
-            self.members += if level < level::METERING { left } else { sources[0].len.min(other.len) };
+            self.members += if level < level::V4 { left } else { sources[0].len.min(other.len) };
             self.name_bytes += if 0 < left { *name_bytes } else { 0 };
             left -= removed;
         }

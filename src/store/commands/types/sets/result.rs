@@ -92,7 +92,7 @@ impl Gathered {
 /// Refuses a command that would add or remove too many bytes of a sorted set's members. `bytes` is an
 /// estimate.
 pub(crate) fn admit_reordered(state: &State, bytes: u64) -> Outcome {
-    if bytes <= REORDERED_BYTES_MAX || state.level < level::ATOMICITY {
+    if bytes <= REORDERED_BYTES_MAX || state.level < level::V6 {
         return Ok(());
     }
     Err(CommandError::limit(format!(

@@ -1,0 +1,96 @@
+//! Encodes the matches that one partition returns for a search across partitions. Every field has a length
+//! (u32), so lists nest.
+//!
+//! ```text
+//! answer    CORPUS · corpus, or MATCHES · total u64 · match...
+//! match     [rank] [key as a rank] [second rank] [value...] [content]
+//! content   nothing if it was left out, or 1 · ([name] [value])...
+//! ```
+//! A rank is a sort key, and the corpus is the partition's statistics for scoring.
+
+use crate::commands::indexes::expression::Cell;
+use crate::commands::indexes::rank::Rank;
+use crate::commands::indexes::results::{Loaded, Pairs};
+use bytes::{Buf, BufMut};
+use std::cmp::Reverse;
+
+pub(super) const CORPUS: u8 = b'c';
+pub(super) const MATCHES: u8 = b'm';
+
+pub(in crate::commands::indexes) fn put(out: &mut Vec<u8>, field: &[u8]) {
+    out.put_u32_le(field.len() as u32);
+    out.put_slice(field);
+}
+
+fn put_tagged(out: &mut Vec<u8>, tag: u8, rest: &[u8]) {
+    out.put_u32_le(1 + rest.len() as u32);
+    out.put_u8(tag);
+    out.put_slice(rest);
+}
+
+pub(super) fn fields(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let length = bytes.try_get_u32_le().ok()?;
+        bytes.split_off(..length as usize)
+    })
+}
+
+pub(super) fn put_rank(out: &mut Vec<u8>, rank: &Rank) {
+    match rank {
+        Rank::Number(number) => put_tagged(out, 0, &number.to_le_bytes()),
+        Rank::Ascending(text) => put_tagged(out, 1, text),
+        Rank::Descending(Reverse(text)) => put_tagged(out, 2, text),
+        Rank::Null => put_tagged(out, 3, &[]),
+        Rank::Missing => put(out, &[]),
+    }
+}
+
+pub(super) fn rank(field: &[u8]) -> Rank {
+    match field {
+        [0, number @ ..] => number.try_into().map(i64::from_le_bytes).map_or(Rank::Missing, Rank::Number),
+        [1, text @ ..] => Rank::Ascending(text.into()),
+        [2, text @ ..] => Rank::Descending(Reverse(text.into())),
+        [3] => Rank::Null,
+        _ => Rank::Missing,
+    }
+}
+
+pub(super) fn put_cell(out: &mut Vec<u8>, cell: &Cell) {
+    match cell {
+        Cell::Number(number) => put_tagged(out, 0, &number.to_le_bytes()),
+        Cell::Text(text) => put_tagged(out, 1, text),
+        Cell::Nil => put_tagged(out, 2, &[]),
+        // Only an aggregation step makes a list, and the steps run after the matches are merged.
+        Cell::Missing | Cell::List(_) => put(out, &[]),
+    }
+}
+
+pub(super) fn cell(field: &[u8]) -> Cell {
+    match field {
+        [0, number @ ..] => number.try_into().map(f64::from_le_bytes).map_or(Cell::Missing, Cell::of),
+        [1, text @ ..] => Cell::Text(text.into()),
+        [2] => Cell::Nil,
+        _ => Cell::Missing,
+    }
+}
+
+pub(super) fn content(pairs: Pairs<'_>) -> Vec<u8> {
+    let mut out = vec![1];
+    for (name, value) in pairs {
+        put(&mut out, name);
+        match value {
+            Loaded::Stored(stored) => put_tagged(&mut out, 3, stored),
+            Loaded::Cell(cell) => put_cell(&mut out, &cell),
+        }
+    }
+    out
+}
+
+pub(super) fn pairs(content: &[u8]) -> Pairs<'_> {
+    let mut fields = fields(content.get(1..).unwrap_or_default());
+    let pair = || match (fields.next()?, fields.next()?) {
+        (name, [3, stored @ ..]) => Some((name, Loaded::Stored(stored))),
+        (name, other) => Some((name, Loaded::Cell(cell(other)))),
+    };
+    std::iter::from_fn(pair).collect()
+}
