@@ -168,7 +168,7 @@ fn time_verification(count: usize, signed: usize) -> (usize, f64) {
     let ((mut rx, incoming), (out, mut replica)) = (ring(RING), ring(RING));
     let mut open = Open::new(incoming, out, BTreeMap::new()).with_verifier(Some(verifier));
     let (peer, link, keys) = (NodeId(1), LinkId(1), DirectionKeys::derive(&[7; 32], false));
-    rx.push(Incoming::Up { peer, link, keys }).expect("room");
+    rx.push(Incoming::Up { peer, link, keys }).expect("the ring has space");
     let all = count * signed;
     std::thread::scope(|scope| {
         scope.spawn(move || {
@@ -183,7 +183,7 @@ fn time_verification(count: usize, signed: usize) -> (usize, f64) {
             while rx.space() != 0
                 && let Some(frame) = frames.next()
             {
-                rx.push(Incoming::Frame { peer, link, frame }).expect("room");
+                rx.push(Incoming::Frame { peer, link, frame }).expect("the ring has space");
             }
             match replica.pop() {
                 Some(opened) => (got, held) = (got + 1, held + opened.checks.len()),
@@ -203,7 +203,7 @@ fn measure(name: &str, count: usize, rounds: usize, work: impl Fn(usize) -> u64 
     };
     let (one, here) = median(&|| fused(count, work));
     let (other, there) = median(&|| separate(count, work));
-    assert_eq!(one, other, "where it is done changes nothing");
+    assert_eq!(one, other, "fused and separate stages give the same result");
     let rate = |nanos: f64| 1e9 / nanos;
     println!(
         "{name:<26} fused {here:>8.0} ns {:>10.0}/s   separate {there:>8.0} ns {:>10.0}/s   {one:016x}",
@@ -236,7 +236,7 @@ fn main() {
         let mut all: Vec<(usize, f64)> = (0..rounds).map(|_| time_verification(count, signed)).collect();
         all.sort_by(|a, b| a.1.total_cmp(&b.1));
         let (held, nanos) = all[rounds / 2];
-        assert_eq!(held, count * signed, "they all hold");
+        assert_eq!(held, count * signed, "every signature is valid");
         println!("judge, {signed:>3} a frame {:>37} separate {nanos:>8.0} ns {:>10.0}/s", "", 1e9 / nanos);
     }
 }

@@ -122,7 +122,7 @@ fn full_tier_nodes_on_devices_that_skip_syncs_may_lose_data_but_do_not_panic() {
     };
     let (outcomes, found) = sweep(1..41, run);
     assert!(found.is_empty(), "{}", describe(&found));
-    assert!(outcomes.iter().any(|(_, outcome)| outcome.lost_durability == 1), "no device lied");
+    assert!(outcomes.iter().any(|(_, outcome)| outcome.lost_durability == 1), "no disk lost synced data");
 }
 
 #[test]

@@ -370,7 +370,7 @@ fn links_follow_the_members_and_their_keys_although_some_are_behind() {
     memberships[..2].iter().for_each(|membership| membership.put(second.clone()));
     until(&mut nodes, |nodes| all_linked(nodes));
     // Node 2 gets a new key, which one peer already lists and the other does not yet.
-    give.send(secret(50)).expect("there is room");
+    give.send(secret(50)).expect("the channel has space");
     memberships[0].put(third.clone());
     until(&mut nodes, |nodes| !nodes[0].is_linked(2));
     until(&mut nodes, |nodes| all_linked(nodes));

@@ -47,7 +47,7 @@ fn full_tier_groups_switch_under_all_faults() {
     let sum = |what: fn(&Outcome) -> u64| outcomes.iter().map(what).sum::<u64>();
     println!("{} switches, {} replicas left behind", sum(|one| one.switches), sum(|one| one.left_behind));
     assert_ne!(sum(|one| one.switches), 0);
-    assert_ne!(sum(|one| one.left_behind), 0, "no replica has missed a seal");
+    assert_ne!(sum(|one| one.left_behind), 0, "no replica was left behind by a switch");
 }
 
 #[test]

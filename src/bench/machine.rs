@@ -88,7 +88,7 @@ mod tests {
     fn this_machine_has_a_kernel_cores_and_memory() {
         let host = Host::look(Some(&std::env::temp_dir()));
         assert!(!host.kernel.is_empty() && 0 < host.cores && 1 << 20 < host.memory_bytes);
-        let is_memory = host.filesystem.expect("it lies somewhere").is_memory();
+        let is_memory = host.filesystem.expect("the directory has a file system").is_memory();
         assert!(is_memory || host.sync_write_us.is_some_and(|us| 0.0 < us), "{:?}", host.sync_write_us);
         assert!(1 << 20 < resident_bytes(std::process::id()).unwrap());
     }

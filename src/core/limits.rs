@@ -145,7 +145,8 @@ pub(crate) const REGISTERED_BYTES_MAX: usize = 384 * KIB;
 // Relations between the limits that other code relies on.
 const _: () = assert!(NODES_MAX < 64, "a set of nodes is one word");
 const _: () = assert!(LARGEST_APPEND_BYTES <= FRAME_BYTES_MAX, "any append fits a frame of its own");
-const _: () = assert!(SNAPSHOT_CHUNK_BYTES_MAX + KIB <= FRAME_BYTES_MAX, "any piece fits a frame of its own");
+const _: () =
+    assert!(SNAPSHOT_CHUNK_BYTES_MAX + KIB <= FRAME_BYTES_MAX, "any snapshot chunk fits in one frame");
 const _: () = assert!(FRAME_BYTES_AIM <= FRAME_BYTES_MAX, "a frame is closed before it is too long");
 const _: () = assert!(RECORD_BYTES_MAX <= SEGMENT_BYTES_MIN, "a record fits the smallest segment");
 const _: () = assert!(SEGMENT_BYTES_MAX <= u32::MAX as usize, "a position in a segment is 32 bits");

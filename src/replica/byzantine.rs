@@ -391,7 +391,7 @@ impl Interceptor {
             count += 1;
             if self.delayed_incoming.front().is_some_and(|(at, _)| *at <= now) {
                 let (_, opened) = self.delayed_incoming.pop_front().expect("it was there");
-                assert!(self.inbound.push(opened).is_ok(), "there is room");
+                assert!(self.inbound.push(opened).is_ok(), "the ring has space");
                 continue;
             }
             let Some(opened) = self.opened.pop() else { return count - 1 };
@@ -400,7 +400,7 @@ impl Interceptor {
                 .map_or(MessageFate::Pass, |coalition| coalition.state().hears(now, self.me, &opened));
             self.faulty_actions += u64::from(fate != MessageFate::Pass);
             match fate {
-                MessageFate::Pass => assert!(self.inbound.push(opened).is_ok(), "there is room"),
+                MessageFate::Pass => assert!(self.inbound.push(opened).is_ok(), "the ring has space"),
                 // An attack delays all messages equally, so they stay in order.
                 MessageFate::Hold(after) if self.delayed_incoming.len() < DELAYED_MAX => {
                     self.delayed_incoming.push_back((now.after(after), opened));
@@ -440,7 +440,7 @@ impl Interceptor {
         let (from, mut sends) = (self.me, std::mem::take(&mut self.sends));
         let Outgoing { to, message, .. } = outgoing;
         let wanted = Outbound { from, to, message, after: Duration::ZERO };
-        coalition.state().faulty(group).expect("the gang attacks it").instead(
+        coalition.state().faulty(group).expect("the coalition attacks this group").instead(
             now,
             wanted.clone(),
             &mut sends,
@@ -611,9 +611,9 @@ mod tests {
     #[test]
     fn a_silent_node_sends_nothing_and_receives_everything() {
         let mut rig = rig(&[Attack::Silent]);
-        rig.open.push(Opened::assumed(NodeId(1), GROUP_ONE, prepare())).expect("room");
+        rig.open.push(Opened::assumed(NodeId(1), GROUP_ONE, prepare())).expect("the ring has space");
         let wanted = Outgoing { to: NodeId(1), group: GROUP_ONE, message: prepare() };
-        rig.from_replica.push(wanted).expect("room");
+        rig.from_replica.push(wanted).expect("the ring has space");
         assert_eq!(rig.interceptor.pass_incoming(Instant::ZERO), 1);
         assert_eq!(rig.interceptor.pass_outgoing(Instant::ZERO), 1);
         assert_eq!(rig.to_replica.pop().map(|opened| opened.from), Some(NodeId(1)));
@@ -622,7 +622,7 @@ mod tests {
         rig.active_attack.set(0);
         rig.from_replica
             .push(Outgoing { to: NodeId(1), group: GROUP_ONE, message: prepare() })
-            .expect("room");
+            .expect("the ring has space");
         rig.interceptor.pass_outgoing(Instant::ZERO);
         assert_eq!((rig.seal.pop().map(|o| o.message), rig.interceptor.faulty_actions), (Some(prepare()), 1));
     }
@@ -633,7 +633,7 @@ mod tests {
         let speaks = |seed| {
             let coalition = coalition(&[ME, other], 7, seed, &[Attack::TwoFaced]);
             let (mut hears, mut speaks) = (rig_in(ME, coalition.clone()), rig_in(other, coalition));
-            hears.open.push(Opened::assumed(NodeId(1), GROUP_ONE, prepare())).expect("room");
+            hears.open.push(Opened::assumed(NodeId(1), GROUP_ONE, prepare())).expect("the ring has space");
             hears.interceptor.pass_incoming(Instant::ZERO);
             speaks.interceptor.send_unprompted(Instant::ZERO, GROUP_ONE);
             speaks.seal.pop().is_some()
@@ -648,7 +648,7 @@ mod tests {
             let coalition = coalition(&[ME], 4, seed, &[Attack::TwoFaced]);
             let (mut correct, mut attacker) = (rig_in(NodeId(1), coalition.clone()), rig_in(ME, coalition));
             let intercepted = Outgoing { to: NodeId(3), group: GROUP_ONE, message: prepare() };
-            correct.from_replica.push(intercepted.clone()).expect("room");
+            correct.from_replica.push(intercepted.clone()).expect("the ring has space");
             correct.interceptor.pass_outgoing(Instant::ZERO);
             assert_eq!(
                 (correct.seal.pop(), correct.seal.pop(), correct.interceptor.faulty_actions),
@@ -668,7 +668,9 @@ mod tests {
         for sequence in 0..8 {
             let reply = Reply { boot: 1, lane: 0, sequence, leader, epoch: 0, digest, body: body.clone() };
             let message = forward::Message::Replied(reply).into();
-            rig.from_store.push(Outgoing { to: NodeId(64), group: GROUP_ONE, message }).expect("room");
+            rig.from_store
+                .push(Outgoing { to: NodeId(64), group: GROUP_ONE, message })
+                .expect("the ring has space");
         }
         assert_eq!(rig.interceptor.pass_outgoing(Instant::ZERO), 8);
         let mut delivered = 0;
@@ -692,7 +694,7 @@ mod tests {
         for node in [3, 1, 3].map(NodeId) {
             let origin = Origin { node, lane: 0, boot: 1 };
             let message = Said::Request { batch: Batch { origin, ..Batch::default() } }.into();
-            rig.open.push(Opened::assumed(node, GROUP_ONE, message)).expect("room");
+            rig.open.push(Opened::assumed(node, GROUP_ONE, message)).expect("the ring has space");
         }
         let mut heard_at = |now| {
             rig.interceptor.pass_incoming(now);
@@ -707,7 +709,7 @@ mod tests {
         let mut rig = rig(&[Attack::Slow]);
         for message in [pre_prepare(), prepare()] {
             let wanted = Outgoing { to: NodeId(1), group: GROUP_ONE, message };
-            rig.from_replica.push(wanted).expect("room");
+            rig.from_replica.push(wanted).expect("the ring has space");
         }
         assert_eq!(rig.interceptor.pass_outgoing(Instant::ZERO), 2);
         assert_eq!(rig.seal.pop().map(|o| o.message), Some(prepare()), "only assignments are late");

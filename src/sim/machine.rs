@@ -35,7 +35,7 @@ impl Machine {
     /// Applies the next entry. If it carries a batch, returns whether that took effect.
     pub(crate) fn apply(&mut self, entry: &Entry) -> Option<Verdict> {
         assert_eq!(entry.slot, self.applied.next(), "entries are applied one by one");
-        assert!(self.stamp <= entry.stamp, "stamps never fall");
+        assert!(self.stamp <= entry.stamp, "timestamps never decrease");
         (self.applied, self.term, self.stamp) = (entry.slot, entry.term, entry.stamp);
         self.chain = mix(self.chain, digest(entry));
         let verdict = (entry.kind == EntryKind::Batch).then(|| self.batch(entry));

@@ -126,9 +126,12 @@ impl SimReplica {
         self.setup.state = self.machine.members.clone();
         self.compact();
         let mut replay = Replay::new(&self.setup.options);
-        self.disk.iter().cloned().for_each(|record| replay.record(record).expect("what it wrote itself"));
+        self.disk
+            .iter()
+            .cloned()
+            .for_each(|record| replay.record(record).expect("a replica can replay its own log"));
         let core = Pbft::recover(self.setup.clone(), now, (slot, timestamp), replay);
-        self.core = core.expect("what it wrote itself");
+        self.core = core.expect("a replica can replay its own log");
         self.out = Outbox::default();
         self.out.enter(self.setup.group);
         self.history.retain(|entry| entry.slot <= slot);
@@ -380,7 +383,7 @@ impl Table {
             }
             self.collect();
         }
-        panic!("a storm of letters");
+        panic!("the replicas never stop sending messages");
     }
 
     /// Like `run_with`, without intercepting messages.

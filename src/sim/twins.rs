@@ -337,7 +337,7 @@ mod tests {
             .find(|((table, correct, messages), scenario)| {
                 !scenario.evaluate(table, correct, *messages).proven_faulty.is_empty()
             })
-            .expect("twins are convicted sooner or later");
+            .expect("some scenario proves the twins faulty");
         scenario.twinned.clear();
         violates("twins-no-correct-replica-is-convicted", || {
             scenario.evaluate(&table, &correct, messages);

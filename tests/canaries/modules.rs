@@ -238,7 +238,7 @@ pub fn a_state_that_nobody_certified_is_not_taken_in() {
     };
     assert!(matches!(offer(&fixture.snapshot()), ChunkOutcome::Manifest(_)));
     let took = offer(&other.snapshot());
-    assert!(matches!(took, ChunkOutcome::Poisoned(_)), "a liar's state is taken in: {took:?}");
+    assert!(matches!(took, ChunkOutcome::Poisoned(_)), "a Byzantine replica's state was accepted: {took:?}");
 }
 
 /// Two replicas may reach the same state in different ways, for example one of them through a snapshot.

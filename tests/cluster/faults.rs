@@ -86,8 +86,8 @@ fn the_last_node_answers_what_is_pending_and_ends() {
     {
         // A command is pending only once the node has read it, and the node stops reading when it is told to
         // shut down. The reply to `ECHO` shows that it has read the pipeline.
-        client.raw(format!("ECHO read\r\n{pipeline}").as_bytes()).expect("the leader lives");
-        assert_eq!(client.reply().expect("the leader lives"), Reply::bulk("read"));
+        client.raw(format!("ECHO read\r\n{pipeline}").as_bytes()).expect("the leader is up");
+        assert_eq!(client.reply().expect("the leader is up"), Reply::bulk("read"));
     }
     assert_eq!(cluster.stop(leader), Some(0));
     for mut client in clients {

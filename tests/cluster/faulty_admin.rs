@@ -33,7 +33,7 @@ fn answer(stream: TcpStream, says: &impl Fn(&str) -> Value) -> std::io::Result<(
 }
 
 fn get_json(address: &str, path: &str) -> Value {
-    let (_, text) = http_get(address, path).expect("it lives");
+    let (_, text) = http_get(address, path).expect("the node is up");
     serde_json::from_str(&text).expect("JSON")
 }
 

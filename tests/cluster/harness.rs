@@ -486,7 +486,8 @@ impl Cluster {
     /// The term, or the view, that a node is in.
     pub fn term(&self, node: usize) -> u64 {
         let text = self.client(node).call("INFO").text();
-        let term = text.lines().find_map(|line| line.strip_prefix("quorate_term:")).expect("it is told");
+        let term =
+            text.lines().find_map(|line| line.strip_prefix("quorate_term:")).expect("INFO reports the term");
         term.parse().expect("a number")
     }
     /// The node that reports that it leads, provided that it accepts a write.

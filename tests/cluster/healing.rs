@@ -187,7 +187,7 @@ fn restrictions_stop_reads_and_pace_clients_and_leave_a_drain_alone() {
     let mut client = cluster.client(2);
     let is_refused = |reply: &Reply| reply.is_error("TRYAGAIN this replica is being repaired or is isolated");
     client.ask_until(["GET", "k"], is_refused);
-    let (status, why) = cluster.http_get(2, "/readyz").expect("it lives");
+    let (status, why) = cluster.http_get(2, "/readyz").expect("the node is up");
     assert!(status == 503 && why.contains("isolated"), "{why}");
     (0..20).for_each(|number| assert_eq!(cluster.served(2, ["SET", "k", &number.to_string()]), Reply::ok()));
     assert!(observe(json!([])).contains(r#""is_drained": true"#));

@@ -140,7 +140,7 @@ fn a_node_waits_while_its_token_is_gone_and_can_still_be_stopped() {
     let mut client = await_outage(&cluster);
     assert_eq!(cluster.ask(2, "SET meanwhile v"), Reply::ok());
     hsm.set_plugged(true);
-    let reply = client.reply().expect("the node lives");
+    let reply = client.reply().expect("the node is up");
     assert!(reply == Reply::Integer(1) || reply.is_temporary_error(), "{reply:?}");
     assert_eq!(cluster.ask(3, "GET meanwhile"), Reply::bulk("v"));
 

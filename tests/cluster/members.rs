@@ -49,7 +49,7 @@ fn refusal(cluster: &Cluster, args: &[&str]) -> String {
 }
 
 fn members(cluster: &Cluster, node: usize) -> Value {
-    let (status, text) = cluster.http_get(node, "/members").expect("it lives");
+    let (status, text) = cluster.http_get(node, "/members").expect("the node is up");
     assert_eq!(status, 200);
     serde_json::from_str(&text).expect("JSON")
 }
@@ -181,7 +181,7 @@ fn a_node_that_shows_a_key_of_an_earlier_epoch_is_refused() {
     let next = cluster.key_path(3, &cluster.dir).with_extension("key.next");
     assert_eq!(cluster.stop(3), Some(0));
     let aside = next.with_extension("aside");
-    std::fs::rename(&next, &aside).expect("the next key lies there");
+    std::fs::rename(&next, &aside).expect("the next key file exists");
     cluster.start_node(3);
     cluster.await_log(1, "presented a key with hash");
     assert!(linked(&cluster, 3).is_empty());

@@ -18,7 +18,7 @@ pub fn peak_data_bytes(cluster: &Cluster, node: usize) -> usize {
 fn status_bytes(cluster: &Cluster, node: usize, field: &str) -> usize {
     let process = cluster.nodes[node - 1].as_ref().expect("it runs").id();
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
-    let line = status.lines().find(|line| line.starts_with(field)).expect("Linux tells it");
+    let line = status.lines().find(|line| line.starts_with(field)).expect("the process status has the field");
     let kib: usize = line.split_whitespace().nth(1).and_then(|n| n.parse().ok()).expect("a number");
     kib * 1024
 }
@@ -51,7 +51,7 @@ fn ask_for_long_replies(cluster: Cluster) {
         .iter()
         .map(|(first, command)| {
             let mut client = cluster.client(leader);
-            client.raw(format!("{first}{}", command.repeat(EACH)).as_bytes()).expect("it lives");
+            client.raw(format!("{first}{}", command.repeat(EACH)).as_bytes()).expect("the node is up");
             client
         })
         .collect();
@@ -63,10 +63,12 @@ fn ask_for_long_replies(cluster: Cluster) {
     assert!(held < 96 << 20, "{held} bytes for three clients that do not read");
     for (client, (first, command)) in clients.iter_mut().zip(pipelines) {
         if !first.is_empty() {
-            assert_eq!(client.reply().expect("it lives"), Reply::ok());
+            assert_eq!(client.reply().expect("the node is up"), Reply::ok());
         }
         for _ in 0..EACH {
-            let Reply::Bulk(Some(value)) = client.reply().expect("it lives") else { panic!("{command}") };
+            let Reply::Bulk(Some(value)) = client.reply().expect("the node is up") else {
+                panic!("{command}")
+            };
             assert_eq!(value.len(), VALUE_BYTES);
         }
     }
@@ -95,13 +97,13 @@ fn fill_and_delete(name: &str, count: usize) {
     let empty = resident();
     // The keys that stay are spread over the heap, so that it cannot simply shrink from the top.
     let key = |number: usize| format!("k{number}");
-    (0..count).for_each(|number| client.send(&["SET", &key(number), &value]).expect("it lives"));
-    (0..count).for_each(|_| assert_eq!(client.reply().expect("it lives"), Reply::ok()));
+    (0..count).for_each(|number| client.send(&["SET", &key(number), &value]).expect("the node is up"));
+    (0..count).for_each(|_| assert_eq!(client.reply().expect("the node is up"), Reply::ok()));
     let full = resident();
     let (kept, deleted): (Vec<usize>, Vec<usize>) =
         (0..count).partition(|number| (number + 1) % (count / 60) == 0);
-    deleted.iter().for_each(|number| client.send(&["DEL", &key(*number)]).expect("it lives"));
-    deleted.iter().for_each(|_| assert_eq!(client.reply().expect("it lives"), Reply::Integer(1)));
+    deleted.iter().for_each(|number| client.send(&["DEL", &key(*number)]).expect("the node is up"));
+    deleted.iter().for_each(|_| assert_eq!(client.reply().expect("the node is up"), Reply::Integer(1)));
     await_true(
         || resident() < empty.midpoint(full),
         || format!("{empty} bytes when empty, {full} when full, {} now", resident()),

@@ -162,7 +162,7 @@ fn maxmemory_limits_a_native_client_and_a_rolling_restart_raises_it() {
     (10..20).for_each(|key| assert!(write(&mut client, key).is_error("OOM"), "key {key}"));
     assert_eq!(client.ask(["GET", "key:3"]), Reply::bulk(&value));
     assert!(matches!(client.ask(["DEL", "key:3"]), Reply::Integer(_)));
-    assert_eq!(write(&mut client, 10), Reply::ok(), "there is room again");
+    assert_eq!(write(&mut client, 10), Reply::ok(), "the delete has freed memory");
     for node in 1..=4 {
         let mut redis = cluster.client(node);
         assert_eq!(redis.ask(["DBSIZE"]), Reply::Integer(11), "beside the harness's own");

@@ -23,7 +23,7 @@ fn started(cluster: Cluster) -> Cluster {
 #[test]
 fn four_nodes_survive_crashes_graceful_stops_and_a_crash_of_all() {
     let mut cluster = start("pbft", 4);
-    let (status, statusz) = cluster.http_get(1, "/statusz").expect("it lives");
+    let (status, statusz) = cluster.http_get(1, "/statusz").expect("the node is up");
     assert!(status == 200 && statusz.contains("\"protocol\": \"pbft\""), "{statusz}");
     let load = Load::start(&cluster);
     load.await_more(ENOUGH);

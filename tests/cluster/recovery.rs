@@ -25,8 +25,9 @@ fn fill(cluster: &Cluster, leader: usize) {
     let mut client = cluster.client(leader);
     for first in (0..WRITES).step_by(AT_ONCE) {
         (first..first + AT_ONCE)
-            .for_each(|write| client.send(&["SET", &key(write), &value(write)]).expect("it lives"));
-        (first..first + AT_ONCE).for_each(|_| assert_eq!(client.reply().expect("it lives"), Reply::ok()));
+            .for_each(|write| client.send(&["SET", &key(write), &value(write)]).expect("the node is up"));
+        (first..first + AT_ONCE)
+            .for_each(|_| assert_eq!(client.reply().expect("the node is up"), Reply::ok()));
     }
 }
 

@@ -91,10 +91,10 @@ fn flood(client: &mut Client) {
     let value = "v".repeat(16 << 10);
     for round in 0..2 {
         for command in 0..IN_FLIGHT {
-            client.send(&["SET", &format!("k{command}"), &value]).expect("it lives");
+            client.send(&["SET", &format!("k{command}"), &value]).expect("the node is up");
         }
         for command in 0..IN_FLIGHT {
-            let reply = client.reply().expect("it lives");
+            let reply = client.reply().expect("the node is up");
             // A write may exceed `answer_within` on such a link. That error is correct, and no reason for an
             // election.
             let is_answer =

@@ -30,7 +30,7 @@ impl<M: Debug> Mail<M> {
         }
         let on_link = |other: &Mail<M>| (other.from, other.to) == (self.from, self.to);
         if flying.iter().filter(|other| on_link(other)).count() == link {
-            let oldest = flying.iter().position(on_link).expect("a link is not without room");
+            let oldest = flying.iter().position(on_link).expect("a full link holds a message");
             flying.remove(oldest);
         }
         // Messages are sorted by link, because the order between links does not matter.

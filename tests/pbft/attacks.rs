@@ -80,7 +80,7 @@ fn serve(outcomes: &[AttackOutcome]) {
 
 /// Like `serve`, and also asserts that an attack took place.
 fn endure(outcomes: &[AttackOutcome]) {
-    assert!(outcomes.iter().any(has_attacked), "nobody lied");
+    assert!(outcomes.iter().any(has_attacked), "no attack took place");
     serve(outcomes);
 }
 
@@ -133,7 +133,7 @@ fn byzantine_node_is_detected_and_nobody_else_is() {
     );
     assert!(
         outcomes.iter().any(|outcome| outcome.healed.proven_faulty == attacker),
-        "nobody has proof of what it did"
+        "no run proved the attacker faulty"
     );
 }
 
@@ -167,7 +167,7 @@ fn primary_that_omits_a_prepared_certificate_is_not_believed() {
     // Omitting the certificate is node 2's only faulty action, and its signed new-view is the proof.
     assert!(
         outcomes.iter().any(|outcome| outcome.healed.proven_faulty == nodes_of(&[2])),
-        "no view came to it"
+        "no run proved node 2 faulty"
     );
 }
 
@@ -191,7 +191,7 @@ fn poisoned_state_transfer_is_not_installed() {
     };
     let seen: usize = (1..).zip(&outcomes).map(saw).sum();
     println!("{seen} worlds saw through it");
-    assert!(0 < seen, "nobody saw through it");
+    assert!(0 < seen, "no run detected the attack");
     let outcomes = outcomes.concat();
     endure(&outcomes);
     let is_installed = |outcome: &AttackOutcome| 0 < outcome.healed.coverage.count(Reached::Installed);

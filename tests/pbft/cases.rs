@@ -121,7 +121,7 @@ pub fn the_timeout_doubles_while_views_commit_nothing() {
     assert_eq!(waits.len(), 6, "views come to no end");
     // The first view is skipped, because no view had failed before it.
     let doubles = waits[1..].windows(2).all(|pair| longest.min(pair[0] * 19 / 10) <= pair[1]);
-    assert!(doubles, "patience of each view: {waits:?}");
+    assert!(doubles, "view-change timeout of each view: {waits:?}");
 }
 
 /// A replica that times out alone, because it was paused or the primary omits it, complains but stays in the
@@ -140,7 +140,10 @@ pub fn a_replica_that_times_out_alone_stays_until_another_does() {
     assert!(table.replicas.iter().all(|replica| replica.core.view() == View(0) && replica.core.is_active()));
     table.ask(&batch, 2..NODES);
     pass_with(&mut table, Duration::from_millis(500), unheard);
-    assert!(table.replicas.iter().all(|replica| View(0) < replica.core.view()), "two of four have a reason");
+    assert!(
+        table.replicas.iter().all(|replica| View(0) < replica.core.view()),
+        "complaints from two of four force a view change"
+    );
 }
 
 /// No backup accepts the primary's pre-prepares, as when its clock is far ahead, and no backup knows that a
@@ -180,7 +183,7 @@ pub fn whoever_hears_that_f_plus_one_have_left_leaves_too() {
         table.pass();
         table.run(|from, to| 2 <= from && 2 <= to);
     }
-    assert!(have_left(&table), "nobody loses patience");
+    assert!(have_left(&table), "the view-change timeout never fires");
     // They resend their view-changes, which now reach node 2.
     let only_changes = |_: usize, envelope: Envelope| {
         let is_change = matches!(envelope.message, Message::ViewChange(_));
@@ -199,7 +202,7 @@ pub fn an_executed_request_is_not_ordered_again() {
     table.ask(&batch, 0..NODES);
     table.run(everybody);
     table.pass_for(Duration::from_millis(300), everybody);
-    assert_eq!(table.replicas[0].core.executed(), Slot(1), "it stands in the log twice");
+    assert_eq!(table.replicas[0].core.executed(), Slot(1), "the batch is in the log twice");
 }
 
 /// Made-up votes for eight slots from `slot` on.
@@ -217,7 +220,7 @@ fn leaves_no_trace(said: impl Fn(u64) -> Vec<Message>) {
         let now = table.now;
         said(number).into_iter().for_each(|message| table.replicas[2].hear(now, NodeId(4), message));
     }
-    assert_eq!(table.replicas[2].core.held(), before, "a liar fills memory");
+    assert_eq!(table.replicas[2].core.held(), before, "a Byzantine replica can grow memory use");
 }
 
 /// "A certificate with 2f+1 checkpoint messages ... with the same sequence number n and the same digest"
@@ -385,8 +388,8 @@ fn is_replaced(table: &mut Table, corrupt: impl Fn(&mut Entry), fault: FaultKind
     }
     pass_with(table, Duration::from_secs(2), tamper);
     for replica in &table.replicas {
-        assert!(View(0) < replica.core.view(), "a liar still leads");
-        assert_eq!(replica.machine.last_of(batch.origin), 1, "nobody orders what waits");
+        assert!(View(0) < replica.core.view(), "a Byzantine primary still leads");
+        assert_eq!(replica.machine.last_of(batch.origin), 1, "the pending batch was not ordered");
     }
     table.agree(0..NODES);
 }
@@ -459,7 +462,7 @@ fn a_primary_with_a_slow_clock_keeps_its_view_also_after_clocks_were_put_right()
     table.pass_for(Duration::from_secs(1), everybody);
     for replica in &table.replicas {
         assert_eq!((replica.core.view(), replica.machine.last_of(batches[0].origin)), (View(0), 8));
-        assert_eq!(replica.faults, [], "nobody lies");
+        assert_eq!(replica.faults, [], "no replica is reported as faulty");
         assert_eq!(replica.history.last().expect("eight").stamp, Stamp(clock));
     }
 }

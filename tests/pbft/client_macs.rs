@@ -141,7 +141,7 @@ fn views_of_a_big_mac_client() -> u64 {
         assert!(group.batches(4).contains(&(NodeId(3), sequence)), "round {sequence}");
         assert!(
             !group.batches(4).iter().any(|(node, _)| *node == CLIENT),
-            "only the primary ever heard of it"
+            "only the primary received the client's batch"
         );
     }
     group.view().0

@@ -264,7 +264,7 @@ fn big_mac_client_costs_no_slot_and_no_view() {
         group.run();
         assert!(
             is_unsigned || group.propose(batch(2)) == Some(RefusalKind::Overloaded),
-            "not listened to now"
+            "the client is now refused"
         );
         group.wait(Duration::from_millis(100));
     }
@@ -274,7 +274,7 @@ fn big_mac_client_costs_no_slot_and_no_view() {
     assert_eq!(
         (group.changes, group.batches(2)),
         (0, vec![]),
-        "no backup waits for what it does not believe"
+        "no backup waits for a request that it cannot verify"
     );
     // The same client is served once it behaves. One bad batch blocks nothing, and gets no other node
     // accused.
@@ -308,8 +308,9 @@ fn a_request_that_only_one_backup_hears_is_ordered() {
     let mut group = Group::new();
     group.tell(3, Input::Request { from: CLIENT, batch: batch(1) });
     group.run();
-    (1..=REPLICAS)
-        .for_each(|replica| assert_eq!(group.batches(replica), [], "the primary may have heard it too"));
+    (1..=REPLICAS).for_each(|replica| {
+        assert_eq!(group.batches(replica), [], "the primary may have received the request too")
+    });
     group.wait(Options::default().request_timeout / 2);
     (1..=REPLICAS).for_each(|replica| assert_eq!(group.batches(replica), [(CLIENT, 1)]));
     assert_eq!(group.changes, 0);
@@ -324,7 +325,7 @@ fn a_client_that_does_not_reach_the_primary_costs_a_busy_group_no_view() {
         assert_eq!(group.propose(batch_of(NodeId(1), sequence)), None);
         group.wait(Duration::from_millis(10));
     }
-    assert_eq!(group.changes, 0, "the primary had not heard of it");
+    assert_eq!(group.changes, 0, "the primary had not received the request");
     (1..=REPLICAS).for_each(|replica| assert!(group.batches(replica).contains(&(CLIENT, 1))));
 }
 
@@ -340,7 +341,7 @@ fn replayed_request_is_neither_ordered_nor_waited_for_again() {
         group.run();
     }
     group.wait(LONG);
-    assert_eq!(group.changes, 0, "nobody suspects the primary of what is done");
+    assert_eq!(group.changes, 0, "an executed request causes no view change");
     (1..=REPLICAS).for_each(|replica| assert_eq!(group.batches(replica), [(CLIENT, 1), (CLIENT, 2)]));
     assert!(group.faults.is_empty(), "{:?}", group.faults);
 }

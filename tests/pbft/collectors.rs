@@ -293,7 +293,7 @@ fn what_a_collector_has_shown_to_one_outlives_the_view() {
     assert_eq!(executed(&table, 0..NODES), [2, 0, 0, 0, 0, 0, 2]);
     let rest = |from: usize, to: usize| (1..6).contains(&from) && (1..6).contains(&to);
     while executed(&table, 1..6).iter().any(|executed| *executed < 2) {
-        assert!(table.replicas[1].core.view() < View(8), "no view brings it back");
+        assert!(table.replicas[1].core.view() < View(8), "no view change recovers the batch");
         table.pass();
         table.run_with(rest, |_, envelope| {
             (!matches!(envelope.message, Message::Prepare { view: View(0), .. })).then_some(envelope)
@@ -332,7 +332,11 @@ fn the_min_pending_of_a_later_batch_shows_what_needs_no_reply() {
         table.replicas[at].core.sign_batch(&mut batch);
         table.ask(&batch, 0..1);
         table.run_with(everybody, |_, envelope| Some(envelope));
-        assert_eq!(table.replicas[6].core.is_answered(&first), is_answered, "batch {sequence} of seat {at}");
+        assert_eq!(
+            table.replicas[6].core.is_answered(&first),
+            is_answered,
+            "batch {sequence} of replica {at}"
+        );
     }
 }
 

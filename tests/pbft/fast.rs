@@ -161,7 +161,7 @@ fn the_others_decide_soon_whichever_replica_is_awaited() {
         wait(&mut table, 0..LAST, silent);
         assert!(table.now.since(began) < 4 * DEFERRAL_MAX, "{:?}", table.now.since(began));
         ask_of(&mut table, awaited, 2, silent);
-        assert_eq!(executed(&table, 0..LAST), [2; LAST], "nobody is at leisure while one is silent");
+        assert_eq!(executed(&table, 0..LAST), [2; LAST], "no votes are deferred while a replica is silent");
     }
 }
 
@@ -220,7 +220,7 @@ pub fn what_was_decided_on_the_fast_path_outlives_the_view() {
     }
     assert_eq!(executed(&table, 0..NODES), [0, 0, 0, 2]);
     while table.replicas[..LAST].iter().any(|replica| replica.core.executed() < Slot(2)) {
-        assert!(table.replicas[0].core.view() < View(8), "no view brings it back");
+        assert!(table.replicas[0].core.view() < View(8), "no view change recovers the batch");
         table.pass();
         table.run_with(without(LAST), |_, envelope| {
             let is_lost = matches!(envelope.message, Message::Prepare { view: View(0), .. });

@@ -104,7 +104,7 @@ fn a_primary_with_a_full_disk_hands_over_at_once_and_continues_as_a_backup() {
     group.cores[0].set_log_space(LogSpace::None);
     group.run();
     assert_eq!((views(&group), group.now()), (vec![(View(1), true); 4], Instant::ZERO));
-    assert!(!group.cores[0].is_drained(), "it only has no room");
+    assert!(!group.cores[0].is_drained(), "a full log does not count as draining");
     group.hear_all(&batch(2));
     group.run();
     (1..=REPLICAS).for_each(|replica| assert_eq!(group.batches(replica), [(CLIENT, 1), (CLIENT, 2)]));
@@ -117,7 +117,10 @@ fn a_primary_with_a_full_disk_orders_nothing() {
     group.run();
     group.hear_all(&batch(1));
     group.run();
-    assert!(group.values.iter().all(|log| log.is_empty()), "what is kept for votes must be left for them");
+    assert!(
+        group.values.iter().all(|log| log.is_empty()),
+        "log space reserved for votes is not used for values"
+    );
     group.cores.iter_mut().for_each(|core| core.set_log_space(LogSpace::Enough));
     group.hear_all(&batch(1));
     group.wait(LONG);

@@ -58,7 +58,7 @@ fn order(table: &mut Table, from: usize, sequence: u64, replicas: &[usize]) {
         assert_eq!(
             last,
             sequence,
-            "request {sequence} of seat {from} at seat {at}, epochs {:?}",
+            "request {sequence} of replica {from} at replica {at}, epochs {:?}",
             epochs(table)
         );
     }
@@ -433,7 +433,7 @@ fn a_crash_at_the_boundary() {
             table.pass();
             table.run_with(everybody, silent);
         }
-        let boundary = table.replicas[0].core.boundary().expect("it was amended");
+        let boundary = table.replicas[0].core.boundary().expect("a reconfiguration is pending");
         assert!(
             table.replicas.iter().all(|replica| replica.core.executed() == boundary),
             "to the end and no further"
@@ -465,7 +465,7 @@ pub fn a_crash_at_a_later_boundary_forgets_no_epoch() {
             (!is_epoch_change).then_some(envelope)
         });
     }
-    let boundary = table.replicas[0].core.boundary().expect("it was amended");
+    let boundary = table.replicas[0].core.boundary().expect("a reconfiguration is pending");
     assert!(
         table
             .replicas
@@ -542,9 +542,9 @@ fn a_forged_epoch_certificate_is_not_followed() {
     let mut forged = vec![signed(2), signed(3), signed(4)];
     forged[0].1 = forged[1].1;
     table.replicas[0].hear(now, attacker, certificate(forged));
-    assert_eq!(table.replicas[0].core.epoch(), 0, "one signature for two");
+    assert_eq!(table.replicas[0].core.epoch(), 0, "one signature cannot count for two signers");
     let mut non_member = vec![signed(3), signed(4), signed(4)];
     non_member[2].0 = NodeId(9);
     table.replicas[0].hear(now, attacker, certificate(non_member));
-    assert_eq!(table.replicas[0].core.epoch(), 0, "a stranger's voice");
+    assert_eq!(table.replicas[0].core.epoch(), 0, "a non-member's signature does not count");
 }

@@ -46,7 +46,7 @@ fn every_mutation_of_every_message_of_a_scenario_is_tolerated() {
         number += 1;
     }
     println!("{tried} mutations of {messages} letters");
-    assert!(60 < messages && messages < tried, "{tried} mutations of {messages} letters");
+    assert!(60 < messages && messages < tried, "{tried} mutations of {messages} messages");
 }
 
 /// Runs the scenario with the attacker's message `number` mutated. Returns how many messages the attacker
@@ -80,7 +80,10 @@ fn one_mutation(number: u64, choice: u64) -> u64 {
     assert!(is_done(&table), "{of}: the group stands still");
     table.agree(HONEST);
     for replica in HONEST.iter().map(|at| &table.replicas[*at]) {
-        assert!(replica.core.proofs().all(|(node, ..)| node == ATTACKER), "{of}: an honest one is convicted");
+        assert!(
+            replica.core.proofs().all(|(node, ..)| node == ATTACKER),
+            "{of}: a correct replica was proven faulty"
+        );
         assert!(replica.faults.iter().all(|fault| fault.peer == ATTACKER), "{of}: {:?}", replica.faults);
     }
     written

@@ -100,14 +100,22 @@ fn with_misleading_new_view() -> (Table, Change) {
     for at in [0, 2, 3] {
         let now = table.now;
         table.replicas[at].hear(now, ATTACKER, said.clone());
-        assert!(table.replicas[at].core.is_active(), "seat {at} is in {:?}", table.replicas[at].core.view());
+        assert!(
+            table.replicas[at].core.is_active(),
+            "replica {at} is in {:?}",
+            table.replicas[at].core.view()
+        );
     }
     (table, ahead)
 }
 
 /// Asserts that the lagging replicas have caught up, and that all correct replicas agree.
 fn all_are_equal(table: &Table) {
-    assert_eq!(BEHIND.map(|at| table.replicas[at].core.executed()), [Slot(4); 2], "two stay behind for ever");
+    assert_eq!(
+        BEHIND.map(|at| table.replicas[at].core.executed()),
+        [Slot(4); 2],
+        "two replicas never catch up"
+    );
     table.agree([0, 2, 3]);
 }
 

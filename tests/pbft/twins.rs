@@ -18,7 +18,7 @@ fn run_scenarios(numbers: impl Iterator<Item = u64>, nodes: usize) -> (u64, u64,
     let (mut executed, mut views, mut proven_faulty) = (0, 0, NodeSet::default());
     for number in numbers {
         let outcome = violation::catch(|| Scenario::numbered(number, nodes).run());
-        let outcome = outcome.unwrap_or_else(|violation| panic!("story {number} of {nodes}: {violation}"));
+        let outcome = outcome.unwrap_or_else(|violation| panic!("scenario {number} of {nodes}: {violation}"));
         (executed, views) = (executed + outcome.executed, views + outcome.view);
         proven_faulty = proven_faulty.iter().chain(outcome.proven_faulty.iter()).collect();
     }

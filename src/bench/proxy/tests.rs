@@ -187,7 +187,7 @@ fn a_bad_request_gets_an_error_and_an_overlong_line_closes_the_connection() {
     let mut endless = TcpStream::connect(&proxy.control).unwrap();
     endless.write_all(&[b'x'; super::control::LINE_MAX + 1]).unwrap();
     assert!(matches!(endless.read(&mut [0; 4]), Ok(0) | Err(_)));
-    assert!(ask(&proxy.control, "show").is_ok(), "others are still heard");
+    assert!(ask(&proxy.control, "show").is_ok(), "other control connections are still served");
 }
 
 #[test]

@@ -134,7 +134,7 @@ impl Workload {
     /// Appends the script's preload of a key, or else its next operation.
     #[inline(never)]
     fn write_scripted(&mut self, preloaded: Option<u64>, out: &mut BytesMut) -> (Asked, Step) {
-        let (script, buffer) = self.script.as_mut().expect("the caller has looked");
+        let (script, buffer) = self.script.as_mut().expect("the caller checked for a script");
         let (at, key) =
             (script.draw(&mut self.random), preloaded.unwrap_or_else(|| self.keys.draw(&mut self.random)));
         let command = preloaded.and(script.preload.as_ref()).unwrap_or(&script.operations[at].command);
@@ -186,7 +186,7 @@ impl Workload {
 
     /// Appends an `MGET` or `MSET`, and returns the description for its first key.
     fn encode_bulk(&mut self, first: u64, read: bool, out: &mut BytesMut) -> Asked {
-        const _: () = assert!(BULK_KEYS == 16, "the heads below state it");
+        const _: () = assert!(BULK_KEYS == 16, "the array headers below assume 16 keys");
         let mixer = self.mixer.as_ref().expect("only named workloads have bulk operations");
         self.count += 1;
         let template = if read { &mut self.get } else { &mut self.set };

@@ -444,7 +444,7 @@ mod tests {
                 return trip as usize;
             }
         }
-        panic!("only {} pieces have arrived", out.installs.len())
+        panic!("only {} chunks have arrived", out.installs.len())
     }
 
     #[test]

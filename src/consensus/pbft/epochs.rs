@@ -222,7 +222,7 @@ impl Pbft {
         let upto = self.executed.max(self.slots.base()).0 + step;
         while self.newest().0 + self.schedule.empty_values() < upto.min(boundary.0) {
             let assigned = self.assign(Batch::default());
-            assert!(assigned.is_ok(), "what carries a stamp alone is never refused");
+            assert!(assigned.is_ok(), "an empty batch is never refused");
         }
     }
 
@@ -307,7 +307,8 @@ impl Pbft {
     /// Adopts the membership stored in a transferred snapshot. The snapshot is attested by `f + 1` members of
     /// this epoch, or by the epoch's certificate.
     pub(super) fn learn_members(&mut self, now: Instant, vote: Vote, members: &Body, out: &mut Outbox) {
-        self.epochs.state = Members::decode(members.bytes()).expect("it was read before it was installed");
+        self.epochs.state =
+            Members::decode(members.bytes()).expect("the membership was validated before install");
         self.epochs.waits_since = self.boundary().map(|_| now);
         self.fence();
         if let Some((above, membership)) = self.epochs.state.now().cloned()
@@ -477,7 +478,7 @@ mod tests {
         };
         let mut members = Members::default();
         assert!(members.reconfigure(Slot(1), &reconfig.encode()));
-        let boundary = members.next().expect("it is to come").0;
+        let boundary = members.next().expect("a reconfiguration is pending").0;
         assert!(members.reach(boundary));
         let vote = Vote { slot: boundary, digest: Digest([7; 32]) };
         replica.learn_members(Instant::ZERO, vote, &Body::new(members.bytes().into()), &mut out);
@@ -489,7 +490,7 @@ mod tests {
             Any::Pbft(Message::EpochVote(statement)) => Some(*statement),
             _ => None,
         });
-        let statement = statement.expect("it is told");
+        let statement = statement.expect("the replica sends an epoch vote");
         assert_eq!((statement.epoch, statement.vote, statement.members), (1, vote, membership(1).digest()));
         assert!(replica.keys.verify(NodeId(2), &statement.signed(GROUP_ONE), &statement.signature));
     }

@@ -219,10 +219,14 @@ mod tests {
     fn a_prepared_null_stays_null() {
         let (p, q) = ([(1, 7, 2), (2, 0, 2)], [(1, 7, 2), (2, 0, 2)]);
         let changes = [change(1, 0, &p, &q), change(2, 0, &p[..1], &q), change(3, 0, &[], &[])];
-        assert_eq!(values(&changes), Some(vec![7, 0]), "slot 2 may be decided: nothing else can stand there");
+        assert_eq!(values(&changes), Some(vec![7, 0]), "slot 2 may be decided, so it keeps its null");
         let claimed =
             [change(1, 0, &p[..1], &q), change(2, 0, &[(1, 7, 2), (2, 9, 1)], &q), change(3, 0, &[], &[])];
-        assert_eq!(values(&claimed), Some(vec![7, 0]), "whatever was prepared before two accepted it");
+        assert_eq!(
+            values(&claimed),
+            Some(vec![7, 0]),
+            "a later null that two accepted beats an older prepared value"
+        );
     }
 
     fn fabricated() -> [Change; 3] {
@@ -238,7 +242,7 @@ mod tests {
     #[test]
     fn a_fabricated_claim_is_ignored_and_the_choice_waits_for_more_view_changes() {
         let mut changes = fabricated().to_vec();
-        assert_eq!(values(&changes), None, "two honest ones and a liar do not decide");
+        assert_eq!(values(&changes), None, "two correct replicas and a faulty one are not enough");
         changes.push(change(4, 0, &[(1, 5, 1)], &[(1, 5, 1)]));
         assert_eq!(values(&changes), Some(vec![5]));
     }
@@ -267,7 +271,7 @@ mod tests {
     #[test]
     fn an_older_prepared_value_must_not_win() {
         let chosen = canary::with(Canary::OlderPreparedWins, || values(&replaced()));
-        assert_eq!(chosen, Some(vec![5]), "which may not be what was decided");
+        assert_eq!(chosen, Some(vec![5]), "the canary picks the older prepared value");
     }
 
     /// All replicas accepted 5 in the first view, and one, whose view-change is missing, has executed it. The
@@ -292,7 +296,7 @@ mod tests {
         let mut changes = [change(1, 0, &p, &p), change(2, 0, &[], &q), change(3, 0, &[], &q)];
         assert_eq!(values(&changes), Some(vec![6]));
         changes[2] = change(3, 0, &[], &[]);
-        assert_eq!(values(&changes), None, "one alone may lie about what it accepted since");
+        assert_eq!(values(&changes), None, "a single claim of a later accept may be false");
     }
 
     /// The primary of view 1 assigned 6 to one replica and 5 to the others. Those form a quorum with the
@@ -313,7 +317,7 @@ mod tests {
         for at in [1, 2] {
             changes[at].accepted = change(1, 0, &[], &[(1, 5, 1), (1, 6, 2)]).accepted;
         }
-        assert_eq!(values(&changes), Some(vec![6]), "5 was not decided, or nobody had accepted 6 later");
+        assert_eq!(values(&changes), Some(vec![6]), "two later accepts of 6 show that 5 was not decided");
     }
 
     #[cfg(feature = "canaries")]
@@ -322,7 +326,7 @@ mod tests {
         let mut changes = two_faced().to_vec();
         changes.push(change(4, 0, &[(1, 5, 1)], &[(1, 5, 1)]));
         let chosen = canary::with(Canary::FastOverPrepared, || values(&changes));
-        assert_eq!(chosen, Some(vec![6]), "although a quorum may have committed to 5");
+        assert_eq!(chosen, Some(vec![6]), "the canary picks 6 although 5 may be committed");
     }
 
     /// The last replica is Byzantine. It contradicts the prepared values, and attests to a checkpoint that
@@ -353,7 +357,7 @@ mod tests {
         changes[1].checkpoints.push(vote(8, 8));
         assert_eq!(chosen(&changes).map(|c| c.checkpoint), Some(vote(8, 8)));
         changes[1].checkpoints[1] = vote(8, 77);
-        assert_eq!(chosen(&changes), None, "one liar's digest");
+        assert_eq!(chosen(&changes), None, "a digest from one replica alone is not trusted");
         changes[0].stable = Slot(4);
         changes[0].checkpoints.insert(0, vote(4, 4));
         assert_eq!(chosen(&changes).map(|c| c.checkpoint), Some(vote(4, 4)));

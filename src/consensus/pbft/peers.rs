@@ -437,7 +437,7 @@ mod tests {
         let later = now.after(PAUSE);
         assert!(may(&peers, later, 1));
         peers.values.record_sent(later, PEER, Slot(4));
-        assert!(!may(&peers, later, 5), "it was told up to the eighth");
+        assert!(!may(&peers, later, 5), "values up to slot 8 were already sent");
         assert!(peers.values.may_send(later, NodeId(3), Slot(1), PAUSE));
     }
 
@@ -456,13 +456,17 @@ mod tests {
         assert_eq!([(); 3].map(|()| ask(&mut peers)), [Some(1), Some(2), Some(1)]);
         peers.progressed(Instant::ZERO.after(PAUSE), None);
         peers.beat(Instant::ZERO.after(SKIP_INTERVALS * PAUSE), PAUSE);
-        assert_eq!(ask(&mut peers), Some(2), "it still has its rest");
+        assert_eq!(ask(&mut peers), Some(2), "the stalled peer is still skipped");
         peers.progressed(Instant::ZERO.after(SKIP_INTERVALS * PAUSE), None);
         peers.beat(Instant::ZERO.after((SKIP_INTERVALS + 1) * PAUSE), PAUSE);
         assert_eq!(ask(&mut peers), Some(3));
         assert_eq!([(); 2].map(|()| ask(&mut peers)), [Some(1), Some(2)]);
         stall(&mut peers, Instant::ZERO.after((SKIP_INTERVALS + 2) * PAUSE));
-        assert_eq!([(); 3].map(|()| ask(&mut peers)), [Some(3), Some(1), Some(2)], "nobody else is there");
+        assert_eq!(
+            [(); 3].map(|()| ask(&mut peers)),
+            [Some(3), Some(1), Some(2)],
+            "skipped peers are asked if no other is left"
+        );
         assert_eq!(peers.next_in_turn(Turn::Values, NodeId(1), &[]), None);
     }
 

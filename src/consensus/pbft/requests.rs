@@ -478,7 +478,7 @@ impl Requests {
     /// Records that this node's newest pending batch is being relayed to the primary.
     fn mark_newest_relayed(&mut self, now: Instant, node: NodeId) {
         let newest = self.queues.get_mut(&node).and_then(|queue| queue.pending.back_mut());
-        newest.expect("it was heard").relayed_at = Some(now);
+        newest.expect("the node has a pending batch").relayed_at = Some(now);
     }
     /// Marks all pending batches as unsent after a reconnection to the primary, which may have missed them.
     pub fn mark_unsent(&mut self) {
@@ -804,10 +804,10 @@ mod tests {
         let (mut requests, long) = (Requests::default(), Body::new(vec![1; 6].into()));
         let long = |sequence| Batch { body: long.clone(), ..batch(1, sequence) };
         let admit = |requests: &mut Requests, batch| requests.admit(&batch, (9, 5));
-        assert_eq!(admit(&mut requests, long(1)), Ok(()), "one always has room");
+        assert_eq!(admit(&mut requests, long(1)), Ok(()), "a node's first batch is always admitted");
         requests.assigned(&entry(1, &long(1)));
         assert_eq!(admit(&mut requests, long(2)), Err(RefusalKind::Overloaded));
-        assert_eq!(admit(&mut requests, batch(2, 1)), Ok(()), "another has a share of its own");
+        assert_eq!(admit(&mut requests, batch(2, 1)), Ok(()), "each node has its own quota");
         // The other replicas executed a different batch at that slot.
         requests.executed(Instant(1), &entry(1, &batch(2, 1)));
         assert_eq!(admit(&mut requests, long(2)), Err(RefusalKind::Overloaded));
@@ -830,7 +830,10 @@ mod tests {
         assert!(!replica.requests.is_forger(now, NodeId(2)));
         replica.requests.executed(now, &entry(1, &batch(2, 1)));
         assert_eq!(replica.propose(now, unsigned, &mut out), Err(RefusalKind::Void));
-        assert!(replica.requests.is_forger(now, NodeId(2)), "there is room for one");
+        assert!(
+            replica.requests.is_forger(now, NodeId(2)),
+            "the signature is verified once the queue has space"
+        );
     }
 
     /// Otherwise an origin that overloads the group could make every primary look faulty.
@@ -846,7 +849,7 @@ mod tests {
         assert_eq!(requests.oldest(), Some(Instant(5)), "since the first was executed");
         let last = 2 * most;
         let given_up = Entry { min_pending: last, ..entry(last, &batch(1, last)) };
-        assert_eq!(requests.executed(Instant(20), &given_up).0, most, "those that were watched");
+        assert_eq!(requests.executed(Instant(20), &given_up).0, most, "only the timed batches are counted");
         assert_eq!((requests.len(), requests.oldest()), (0, None));
     }
 
@@ -869,7 +872,7 @@ mod tests {
         requests.recall(batch(1, 7).origin, 7);
         assert!(!requests.is_news(&batch(1, 7)) && !requests.add_pending(Instant(0), batch(1, 7)));
         assert!(requests.is_news(&batch(1, 8)) && requests.add_pending(Instant(0), batch(1, 8)));
-        assert!(!requests.is_news(&batch(1, 8)), "it waits here");
+        assert!(!requests.is_news(&batch(1, 8)), "the batch is already pending");
     }
 
     #[test]
@@ -890,16 +893,16 @@ mod tests {
         assert_eq!(share(&mut requests, WITHIN), std::slice::from_ref(&victim));
         assert_eq!(share(&mut requests, WITHIN), [], "once");
         serve(&mut requests, 20..28);
-        assert!(!requests.is_passed_over(WITHIN, 9), "it has not had the time to hear of it");
+        assert!(!requests.is_passed_over(WITHIN, 9), "the primary has had no time to receive the batch");
         serve(&mut requests, 28..40);
         assert!(requests.is_passed_over(WITHIN, 9));
-        assert!(!requests.is_passed_over(WITHIN, 0), "there is no room for it");
+        assert!(!requests.is_passed_over(WITHIN, 0), "the batch exceeds the size limit");
         let relayed = requests.clone();
         requests.mark_unsent();
-        assert!(!requests.is_passed_over(WITHIN, 9), "the link was lost, and perhaps what was told");
+        assert!(!requests.is_passed_over(WITHIN, 9), "the relay may have been lost with the link");
         requests = relayed;
         requests.leave_view();
-        assert!(!requests.is_passed_over(WITHIN, 9), "another view, another primary");
+        assert!(!requests.is_passed_over(WITHIN, 9), "the new view has a different primary");
         let (waits, waited) = requests.executed(Instant(7), &entry(50, &victim));
         assert_eq!((waits, waited, requests.len()), (1, Duration::from_nanos(7), 0));
     }

@@ -12,10 +12,10 @@ impl Pbft {
     pub fn hash_state(&self, to: &mut impl Hasher) {
         let is_silent =
             self.pending_output.is_silent() && self.signing.is_done() && self.deferred.deadline().is_none();
-        assert!(is_silent, "between bursts, and nothing waits to be gathered");
+        assert!(is_silent, "state is hashed only between turns, with no output pending");
         assert!(
             !self.transfer.is_coming() && !self.options.client_macs,
-            "no state travels, and nothing is tagged"
+            "state is hashed only without a state transfer or client MACs"
         );
         (self.epochs.number, self.boundary()).hash(to);
         (self.view, self.active, self.executed, self.stamp, self.clock).hash(to);

@@ -150,7 +150,8 @@ impl Raft {
         }
         // Skip back a whole term at a time (3.5). Nothing above the hint can match.
         let slot = self.log.back_to(prev_slot, prev_term).max(self.commit);
-        let term = self.log.term_at(slot).expect("from the floor to the last");
+        let term =
+            self.log.term_at(slot).expect("the slot is between the compaction index and the last entry");
         Some(AppendOutcome::Conflict { prev_slot, slot, term })
     }
 

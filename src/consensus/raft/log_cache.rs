@@ -181,7 +181,8 @@ impl LogCache {
         let before = from.prev();
         if before < self.base.slot {
             // The timestamp of an evicted entry is unknown, so use the nearest earlier one that is known.
-            let term = self.term_at(before).expect("between floor and last");
+            let term =
+                self.term_at(before).expect("the slot is between the compaction index and the last entry");
             self.entries.clear();
             self.bytes = 0;
             self.base = Mark { slot: before, term, stamp: self.compacted.stamp };
@@ -213,7 +214,7 @@ impl LogCache {
     /// Discards the entries up to and including `up_to`, which a snapshot covers.
     pub(crate) fn compact(&mut self, up_to: Slot) {
         assert!(self.compacted.slot <= up_to && up_to <= self.last());
-        let term = self.term_at(up_to).expect("between floor and last");
+        let term = self.term_at(up_to).expect("the slot is between the compaction index and the last entry");
         while self.base.slot < up_to {
             self.pop_front();
         }

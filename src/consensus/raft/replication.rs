@@ -135,7 +135,7 @@ impl Raft {
         let round = self.reads.round();
         let prev_term = match prev_slot {
             Slot::ZERO => Default::default(),
-            slot => self.log.term_at(slot).expect("at or above the floor"),
+            slot => self.log.term_at(slot).expect("the slot is at or above the compaction index"),
         };
         let p = &mut self.peers[peer];
         p.commit_sent = commit;

@@ -80,7 +80,7 @@ impl Raft {
             offset + body.len() as u64 <= total && shipping.total == total,
             "the disk holds what was written"
         );
-        assert!(!body.is_empty() || total == 0, "a piece has content");
+        assert!(!body.is_empty() || total == 0, "only an empty snapshot has an empty chunk");
         shipping.sent += body.len() as u64;
         let Mark { slot, term: slot_term, stamp } = mark;
         out.send(Target::One(p.id), Message::Chunk { term, slot, slot_term, stamp, offset, total, body });

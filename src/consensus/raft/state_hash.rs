@@ -11,7 +11,7 @@ impl Raft {
     /// Hashes everything that determines the replica's behaviour. Call it only between turns, when no output
     /// is buffered.
     pub fn hash_state(&self, to: &mut impl Hasher) {
-        assert!(self.acknowledgement.is_none() && !self.beat, "between bursts");
+        assert!(self.acknowledgement.is_none() && !self.beat, "state is hashed only between turns");
         (self.term, self.vote, self.role as u8, self.leader, self.votes.0).hash(to);
         (self.commit, self.delivered, self.applied, self.verified, self.owes_reset).hash(to);
         (self.staging.as_ref().map(Staging::abstract_state), self.round_echoed).hash(to);

@@ -143,7 +143,7 @@ impl Raft {
         if !(is_due || (lacks && is_awaited)) || slot < compacted.slot {
             return is_fed;
         }
-        let term = self.log.term_at(slot).expect("from the floor to the commit index");
+        let term = self.log.term_at(slot).expect("the slot is between the compaction and commit indexes");
         let stamp = self.log.get(slot).map_or(compacted.stamp, |entry| entry.stamp);
         let members = Body::new(committed.state().into());
         out.send(

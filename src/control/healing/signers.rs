@@ -92,7 +92,7 @@ impl Operator for Recorder<'_> {
                 Vec::new(),
             ));
         }
-        let (stage, signatures) = stages.last_mut().expect("one has room");
+        let (stage, signatures) = stages.last_mut().expect("a stage with space exists");
         stage.messages.push(message_id(message));
         signatures.extend(bytes);
         Ok(signature)

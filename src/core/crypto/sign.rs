@@ -519,7 +519,7 @@ mod tests {
             assert!(two.is_from(NodeId(1), b"x", &mac));
             assert!(!two.is_from(NodeId(1), b"y", &mac) && !two.is_from(NodeId(3), b"x", &mac));
             assert!(!three.is_from(NodeId(1), b"x", &mac), "it is for two");
-            assert!(!one.is_from(NodeId(2), b"x", &mac), "it does not come back as the other's word");
+            assert!(!one.is_from(NodeId(2), b"x", &mac), "a MAC cannot be reflected to its sender");
             assert_eq!(one.mac(NodeId(4), b"x"), None);
         }
     }

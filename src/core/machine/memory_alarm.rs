@@ -93,7 +93,7 @@ mod tests {
             }
             full_until(&sessions, voters).unwrap().0
         };
-        assert_eq!(cast(1, true, u64::MAX), 0, "one of four may lie");
+        assert_eq!(cast(1, true, u64::MAX), 0, "one voter of four may be faulty");
         assert_eq!(cast(9, true, 10), 0, "it is no voter");
         assert_eq!(cast(2, true, 10), 10 + LASTS_MS);
         assert_eq!(cast(2, true, 20), 10 + LASTS_MS, "it is too early to renew");

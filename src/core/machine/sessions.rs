@@ -314,9 +314,11 @@ mod tests {
         other.encode(&mut others);
         assert_eq!(bytes, others);
         let mut read = Sessions::default();
-        let (entries, []) = bytes.as_chunks::<SESSION_BYTES>() else { panic!("whole lanes") };
+        let (entries, []) = bytes.as_chunks::<SESSION_BYTES>() else {
+            panic!("the bytes hold whole sessions")
+        };
         entries.iter().for_each(|session| assert!(read.decode(session)));
         assert_eq!(read, one);
-        assert!(!read.decode(&entries[0]), "not after the last");
+        assert!(!read.decode(&entries[0]), "sessions out of order are rejected");
     }
 }

@@ -42,7 +42,7 @@ struct Header {
 impl Header {
     #[inline]
     fn of(code: &[u8]) -> (Header, &[u8]) {
-        let (header, values) = code.split_first_chunk::<HEADER_BYTES>().expect("a code has a head");
+        let (header, values) = code.split_first_chunk::<HEADER_BYTES>().expect("a code has a header");
         let [scale, length, error] = pulp::cast(*header);
         (Header { scale, length, error }, values)
     }

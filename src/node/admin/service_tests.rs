@@ -308,7 +308,7 @@ fn slow_clients_time_out_and_only_clients_with_the_token_can_fill_the_endpoint()
     assert!(out.starts_with("HTTP/1.1 408 "), "{out}");
     let mut silent = TcpStream::connect(address).unwrap();
     silent.set_read_timeout(Some(WAIT)).unwrap();
-    assert_eq!(silent.read(&mut [0; 8]).unwrap(), 0, "an idle connection is closed without a word");
+    assert_eq!(silent.read(&mut [0; 8]).unwrap(), 0, "an idle connection is closed without a response");
     fixture.service.stop();
 
     let limits = Limits { connections_max: 2, ..Limits::default() };

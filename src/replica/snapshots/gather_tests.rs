@@ -61,7 +61,7 @@ fn transfer(
         let Kept::Fetched { chunk: Some((its, total, 0, body)), .. } = source.kept() else {
             panic!("it has this snapshot")
         };
-        assert_eq!((its, total), (id, body.len() as u64), "one piece is enough here");
+        assert_eq!((its, total), (id, body.len() as u64), "the snapshot fits in one chunk");
         let mut answer = body.bytes().to_vec();
         corrupt(&ranges, &mut answer);
         travelled += answer.len();

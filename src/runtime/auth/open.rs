@@ -267,7 +267,7 @@ mod tests {
         let (out, replica) = ring(capacity);
         let peer_counters = PeerCounters::default();
         let open = Open::new(incoming, out, BTreeMap::from([(PEER, peer_counters.clone())]));
-        rx.push(Incoming::Up { peer: PEER, link: LINK, keys: keys() }).expect("room");
+        rx.push(Incoming::Up { peer: PEER, link: LINK, keys: keys() }).expect("the ring has space");
         Rig { rx, open, replica, peer_counters, sealer: Sealer::new(PEER, keys()) }
     }
     impl Rig {
@@ -279,7 +279,7 @@ mod tests {
             self.sealer.seal(Priority::Urgent).parts.concat().into()
         }
         fn bring(&mut self, frame: Bytes) {
-            self.rx.push(Incoming::Frame { peer: PEER, link: LINK, frame }).expect("room");
+            self.rx.push(Incoming::Frame { peer: PEER, link: LINK, frame }).expect("the ring has space");
         }
         fn terms(&mut self) -> Vec<u64> {
             std::iter::from_fn(|| self.replica.pop())
@@ -360,12 +360,12 @@ mod tests {
     fn frames_of_an_earlier_connection_are_dropped() {
         let mut rig = rig(64);
         let old = rig.frame(0..1);
-        rig.rx.push(Incoming::Up { peer: PEER, link: LinkId(8), keys: keys() }).expect("room");
+        rig.rx.push(Incoming::Up { peer: PEER, link: LinkId(8), keys: keys() }).expect("the ring has space");
         rig.bring(old);
-        rig.rx.push(Incoming::Down { peer: PEER, link: LINK }).expect("room");
+        rig.rx.push(Incoming::Down { peer: PEER, link: LINK }).expect("the ring has space");
         rig.sealer = Sealer::new(PEER, keys());
         let frame = rig.frame(5..6);
-        rig.rx.push(Incoming::Frame { peer: PEER, link: LinkId(8), frame }).expect("room");
+        rig.rx.push(Incoming::Frame { peer: PEER, link: LinkId(8), frame }).expect("the ring has space");
         while rig.open.turn() != 0 {}
         assert_eq!(rig.terms(), [5]);
     }

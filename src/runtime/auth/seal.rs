@@ -408,7 +408,7 @@ fn seal(
     shared: &mut SharedBodies,
 ) {
     let renews = peer.must_renew(priority, now);
-    let link = peer.link.as_mut().expect("only links seal");
+    let link = peer.link.as_mut().expect("frames are sealed only for a connected peer");
     let budget = &mut link.budgets[priority as usize];
     if renews {
         (*budget, peer.renewals) = (link.renewal.budget(now), peer.renewals + 1);
@@ -531,7 +531,7 @@ mod tests {
         let settings = Settings { node: SELF, queue_bytes_max: QUEUE, keep_alive: KEEP_ALIVE };
         let seal = Seal::new(settings, [outgoing, ring(1).1], links, out, peer_counters.clone());
         for peer in PEERS {
-            rx.push(SealLink::Up { peer, link: LinkId(1), keys: keys() }).expect("room");
+            rx.push(SealLink::Up { peer, link: LinkId(1), keys: keys() }).expect("the ring has space");
         }
         Rig { replica, rx, seal, tx, peer_counters }
     }
@@ -558,7 +558,7 @@ mod tests {
     }
     impl Rig {
         fn say(&mut self, to: NodeId, message: Message) {
-            self.replica.push(Outgoing { to, group: GroupId(1), message }).expect("room");
+            self.replica.push(Outgoing { to, group: GroupId(1), message }).expect("the ring has space");
         }
         fn frames(&mut self) -> Vec<(NodeId, Priority, usize)> {
             let frames = std::iter::from_fn(|| self.tx.pop());
@@ -606,7 +606,9 @@ mod tests {
     fn sealed_frames_open_with_the_links_keys_and_a_new_link_restarts_the_counters() {
         let mut rig = rig(16);
         for link in 2..4 {
-            rig.rx.push(SealLink::Up { peer: PEERS[0], link: LinkId(link), keys: keys() }).expect("room");
+            rig.rx
+                .push(SealLink::Up { peer: PEERS[0], link: LinkId(link), keys: keys() })
+                .expect("the ring has space");
             let mut opener = Opener::new(SELF, keys());
             for term in 0..3 {
                 rig.say(PEERS[0], urgent(term));
@@ -642,7 +644,11 @@ mod tests {
         rig.say(PEERS[0], urgent(1));
         rig.seal.turn(Instant::ZERO);
         assert_eq!(rig.frames(), [(PEERS[0], Priority::Urgent, 1)]);
-        assert_eq!(rig.peer_counters[&PEERS[0]].lost.get(), 0, "there is no room to say anything again");
+        assert_eq!(
+            rig.peer_counters[&PEERS[0]].lost.get(),
+            0,
+            "no loss is reported while there is no space to resend"
+        );
         rig.peer_counters[&PEERS[0]].left.add(sealed / 2 + 10_000);
         // The replica runs before this agent, so the turn must count as work to give it another pass.
         assert_eq!((rig.seal.turn(Instant::ZERO), rig.seal.turn(Instant::ZERO)), (1, 0));
@@ -654,7 +660,9 @@ mod tests {
     fn a_group_that_fills_the_queue_leaves_space_for_the_others_and_does_not_delay_their_heartbeats() {
         let mut rig = rig(64);
         let send = |rig: &mut Rig, group: u32, message: Message| {
-            rig.replica.push(Outgoing { to: PEERS[0], group: GroupId(group), message }).expect("room");
+            rig.replica
+                .push(Outgoing { to: PEERS[0], group: GroupId(group), message })
+                .expect("the ring has space");
             rig.seal.turn(Instant::ZERO);
             rig.tx.pop().map(|frame| frame.priority)
         };
@@ -699,7 +707,9 @@ mod tests {
         for encrypt in [false, true] {
             let (mut rig, keys) = (rig(64), || DirectionKeys::derive(&[1; 32], encrypt));
             rig.seal.renewal = Renewal { after: 10 * KEEP_ALIVE, bytes: 1000 };
-            rig.rx.push(SealLink::Up { peer: PEERS[0], link: LinkId(2), keys: keys() }).expect("room");
+            rig.rx
+                .push(SealLink::Up { peer: PEERS[0], link: LinkId(2), keys: keys() })
+                .expect("the ring has space");
             for term in 0..4 {
                 PEERS
                     .into_iter()
@@ -709,7 +719,7 @@ mod tests {
             let renewals = |rig: &Rig| [0, 1].map(|index| rig.seal.peers[index].renewals);
             assert_eq!(renewals(&rig), [3, 3]);
             rig.seal.turn(Instant::ZERO.after(10 * KEEP_ALIVE));
-            assert_eq!(renewals(&rig), [5, 5], "both lanes are renewed, although they are idle");
+            assert_eq!(renewals(&rig), [5, 5], "keys of both priorities are renewed while idle");
             let mut frames: Vec<_> =
                 std::iter::from_fn(|| rig.tx.pop()).filter(|it| it.peer == PEERS[0]).collect();
             frames.sort_by_key(|frame| frame.priority as u8);
@@ -743,7 +753,7 @@ mod tests {
         let mut rig = rig(16);
         rig.seal.turn(Instant::ZERO);
         assert_eq!(rig.frames(), []);
-        rig.rx.push(SealLink::Down { peer: PEERS[1], link: LinkId(1) }).expect("room");
+        rig.rx.push(SealLink::Down { peer: PEERS[1], link: LinkId(1) }).expect("the ring has space");
         rig.say(PEERS[1], urgent(1));
         let half = Instant::ZERO.after(KEEP_ALIVE / 2);
         rig.seal.turn(half);

@@ -23,7 +23,7 @@ pub trait Agent: Send {
     /// Receives the completion of one of this agent's operations. Heavy work belongs in `work`. An agent that
     /// submits operations must override this.
     fn complete(&mut self, completion: Completion, _driver: &mut dyn Driver) {
-        unreachable!("{} submits nothing, and was told of {:?}", self.name(), completion.token);
+        unreachable!("{} submits nothing, but got a completion for {:?}", self.name(), completion.token);
     }
     /// Runs one bounded turn, and returns how much was done. 0 lets the thread sleep. Changing a shared
     /// counter counts as work if an agent earlier in the pipeline reads it.

@@ -153,7 +153,7 @@ impl Log {
         let (file, open, size) = if first.is_archived() {
             self.archive.holding(first)
         } else {
-            let file = self.file_of(first.segment).expect("an entry that counts lies in a needed segment");
+            let file = self.file_of(first.segment).expect("a live entry is in a retained segment");
             (file, self.file(file), self.segment_bytes(first.segment).into())
         };
         let offset = first.offset() / ALIGN as u64 * ALIGN as u64;

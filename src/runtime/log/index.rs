@@ -373,7 +373,10 @@ impl Index {
     /// Removes the bookkeeping for the oldest segment, which has been retired.
     pub(super) fn forget_segment(&mut self, oldest: u32) {
         let pins = self.usage.pins.remove(&oldest);
-        assert!(pins.is_none_or(|pins| pins == 0), "segment {oldest} still holds a vote or a floor");
+        assert!(
+            pins.is_none_or(|pins| pins == 0),
+            "segment {oldest} still holds a vote or a compaction index"
+        );
         self.catalogs.remove(&oldest);
         self.tombstones = self.tombstones.split_off(&Location { segment: oldest + 1, position: 0 });
     }

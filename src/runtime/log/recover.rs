@@ -379,7 +379,7 @@ impl Recovered {
         }
         free.extend(self.survey.without_header.iter().map(|file| Free { file: *file, filled: false }));
         let mut log = Log::assemble(options, keys, self.index, self.segments);
-        log.segments.back_mut().expect("the last batch lies in one").end = self.end.position;
+        log.segments.back_mut().expect("a segment holds the last batch").end = self.end.position;
         (log.spares, log.free) = (spares, free);
         (log.number, log.chain, log.durable_through) = (self.end.number, self.end.chain, self.end.number);
         log.oldest_stated = oldest;

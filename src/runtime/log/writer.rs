@@ -705,7 +705,7 @@ impl Log {
             if at.is_archived() {
                 self.archive.committed.mark().file()
             } else {
-                self.file_of(at.segment).expect("a live record lies in a needed segment")
+                self.file_of(at.segment).expect("a live record is in a retained segment")
             }
         };
         let live = self.missing.iter().filter(|(_, header)| self.index.is_live(header));

@@ -653,9 +653,9 @@ mod tests {
         holder.take_up(secret(50).public());
         assert_eq!([1, 3].map(|peer| shown(&holder, peer)), [secret(50).public(); 2]);
         holder.change_key_for(NodeId(3));
-        assert_eq!(shown(&holder, 3), secret(2).public(), "who is behind knows the earlier one");
+        assert_eq!(shown(&holder, 3), secret(2).public(), "a lagging peer is shown the earlier key");
         holder.take_up(secret(9).public());
-        assert_eq!(shown(&holder, 3), secret(50).public(), "a key that it does not hold");
+        assert_eq!(shown(&holder, 3), secret(50).public(), "a key that the node does not hold is ignored");
         // A rotated key is refused by a node that lists the old key, and accepted by one that lists the new
         // key.
         let (rotated, mut lister) = (Identity { secret: secret(50), ..identity(2) }, identity(1));
@@ -703,7 +703,7 @@ mod tests {
             Err(HandshakeError::Refused { code, text }),
         )) = ends
         else {
-            panic!("one refuses and the other is told: {ends:?}")
+            panic!("one side refuses and the other gets the refusal: {ends:?}")
         };
         assert_eq!((peer_code, &said), (Some(code), &text));
         (code, text)

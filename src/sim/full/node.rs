@@ -284,10 +284,10 @@ impl Node {
         let identity = Identity { cluster: common.config.cluster.id.0, node: NodeId(index as u8 + 1) };
         let mut disk = Disk::default();
         let fresh = Superblock::fresh(identity);
-        disk.put_whole(&superblock::path(&data()), &fresh).expect("an empty disk has room");
+        disk.put_whole(&superblock::path(&data()), &fresh).expect("an empty disk has space");
         let (mut data_disk, kept) = (Disk::default(), snapshots::Counts::default());
         let key = common.secrets[index].to_hex();
-        data_disk.put_whole(&common.config.node.key_file, key.as_bytes()).expect("an empty disk has room");
+        data_disk.put_whole(&common.config.node.key_file, key.as_bytes()).expect("an empty disk has space");
         let (down, instance) = (Some(Down::Crashed), None);
         let (disk, turn) = (Some(disk), pbft::loud());
         Node {

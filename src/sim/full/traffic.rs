@@ -71,7 +71,7 @@ impl World {
     pub(super) fn launch(&mut self, connection: Connection, segment: Segment) {
         let is_late = self.prng.chance(self.swarm.late_per_mille, 1000);
         let at = self.after_us(if is_late { 1_000_000 } else { self.swarm.delay_us });
-        let stream = self.streams.get(connection.id).expect("looked at by the caller");
+        let stream = self.streams.get(connection.id).expect("the caller checked the stream");
         let pipe = &mut stream.pipes[connection.side];
         let at = at.max(pipe.last_arrival);
         pipe.last_arrival = at;
@@ -146,7 +146,7 @@ impl World {
         let Some(stream) = self.streams.get(id) else { return };
         let (sender, receiver) = (stream.parties[from], stream.parties[1 - from]);
         if !self.can_pass(sender, receiver) {
-            let pipe = &mut self.streams.get(id).expect("looked at above").pipes[from];
+            let pipe = &mut self.streams.get(id).expect("the stream was checked above").pipes[from];
             pipe.tries += 1;
             if pipe.tries < TRIES_MAX {
                 return self.plan(self.now + RETRANSMIT_AFTER, Event::Arrive { stream: id, from });
@@ -157,7 +157,7 @@ impl World {
             self.coverage.saw(Reached::HalfOpen);
             return self.deliver(id, from, Segment::Reset);
         }
-        let pipe = &mut self.streams.get(id).expect("looked at above").pipes[from];
+        let pipe = &mut self.streams.get(id).expect("the stream was checked above").pipes[from];
         pipe.tries = 0;
         let Some(segment) = pipe.flight.pop_front() else { return };
         self.deliver(id, 1 - from, segment);
@@ -167,7 +167,7 @@ impl World {
     /// Hands a segment to the party at `side`.
     fn deliver(&mut self, id: u64, side: usize, segment: Segment) {
         let connection = Connection { id, side };
-        let stream = self.streams.get(id).expect("looked at by the caller");
+        let stream = self.streams.get(id).expect("the caller checked the stream");
         match stream.parties[side] {
             Party::Client(index) => self.deliver_to_client(index, connection, segment),
             Party::Node { index, run_id } => {
@@ -182,11 +182,11 @@ impl World {
                     Segment::Data(bytes) if is_taken => self.say_bytes(connection, true, bytes),
                     end => self.say_end(connection, end),
                 }
-                let driver = &mut self.nodes[index].instance.as_mut().expect("it lives").driver;
+                let driver = &mut self.nodes[index].instance.as_mut().expect("the node is up").driver;
                 let Some(fd) = driver.socket_of(connection) else {
                     if driver.is_waiting(connection) {
                         // Not accepted yet: the kernel keeps it.
-                        let stream = self.streams.get(id).expect("looked at above");
+                        let stream = self.streams.get(id).expect("the stream was checked above");
                         stream.pipes[1 - side].flight.push_front(segment);
                         return self.plan_within(2_000, Event::Arrive { stream: id, from: 1 - side });
                     }
@@ -289,7 +289,7 @@ impl World {
         }
         // The connection may have ended meanwhile, which counts as a reset.
         let made = made.and_then(|id| self.streams.get(id).map(|_| id).ok_or(ErrorKind::ConnectionReset));
-        let driver = &mut self.nodes[node].instance.as_mut().expect("it lives").driver;
+        let driver = &mut self.nodes[node].instance.as_mut().expect("the node is up").driver;
         driver.connected(token, made.map(|id| (dialler(id), "peer:1".to_string())));
         self.turn(node);
     }

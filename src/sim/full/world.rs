@@ -465,7 +465,7 @@ impl World {
             Event::File { node, run_id, operation } => {
                 if self.is_running_as(node, run_id) {
                     self.say_of_file(node, "<", operation);
-                    let driver = &mut self.nodes[node].instance.as_mut().expect("it lives").driver;
+                    let driver = &mut self.nodes[node].instance.as_mut().expect("the node is up").driver;
                     driver.finish(operation);
                     self.turn(node);
                 }
@@ -554,7 +554,7 @@ impl World {
         let has_lost = may_refuse && self.nodes[node].harms().iter().any(DiskFaultCounts::has_lost);
         let has_lost_durability = self.nodes[node].disk().ignores_sync;
         let Some(Down::Refused(why)) = &self.nodes[node].down else {
-            unreachable!("who does not start is down")
+            unreachable!("a node that fails to start is marked as refused")
         };
         let why = why.clone();
         self.say_of(node, format_args!("refuses to start: {why}"));

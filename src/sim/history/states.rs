@@ -242,7 +242,7 @@ impl States {
     fn rope_of(&self, state: State) -> &Rope {
         match &self.nodes[state.0 as usize] {
             Node::Text(rope) => rope,
-            other => unreachable!("only a text comes before a piece, not {other:?}"),
+            other => unreachable!("a rope's predecessor is a text, not {other:?}"),
         }
     }
 

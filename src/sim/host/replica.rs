@@ -241,8 +241,8 @@ impl Replica {
         if offset == 0 {
             self.staging = Some((id, Vec::new()));
         }
-        let (staged, bytes) = self.staging.as_mut().expect("the first piece came first");
-        assert_eq!((*staged, bytes.len() as u64), (id, offset), "pieces join");
+        let (staged, bytes) = self.staging.as_mut().expect("the chunk at offset 0 came first");
+        assert_eq!((*staged, bytes.len() as u64), (id, offset), "chunks are contiguous");
         bytes.extend_from_slice(body);
         (bytes.len() as u64 == total).then(|| Snapshot { id, bytes: std::mem::take(bytes).into() })
     }

@@ -231,7 +231,7 @@ impl World {
                 (id, front_end.reads.remove(&id), why)
             }
             Answer::Group(_) => unreachable!("selectors were removed"),
-            Answer::Vouched { .. } => unreachable!("these stores vouch for nothing"),
+            Answer::Vouched { .. } => unreachable!("these stores attest no replies"),
             Answer::Write { .. } | Answer::Read { .. } | Answer::Superseded { .. } => {
                 unreachable!("the store answers these")
             }

@@ -569,7 +569,7 @@ mod tests {
         assert_ne!(first.transcript, other.transcript);
         assert!(0 < first.committed);
         let traced = World::run_traced(7, &options, |_| ());
-        assert_eq!(traced, first, "who looks on changes nothing");
+        assert_eq!(traced, first, "tracing does not change the run");
     }
 
     #[test]
@@ -596,7 +596,7 @@ mod tests {
         }
         fn instead(&mut self, _: Instant, _: Outbound, _: &mut Vec<Outbound>) {}
         fn fate(&mut self, _: Instant, from: NodeId, _: NodeId, _: &Message) -> MessageFate {
-            assert_ne!(from, self.0, "what a corrupted node sends is not the network's to judge");
+            assert_ne!(from, self.0, "the network hook never sees a corrupted node's messages");
             MessageFate::Pass
         }
     }

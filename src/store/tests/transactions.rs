@@ -188,7 +188,10 @@ fn watches_are_limited_in_number_and_age() {
         let timestamp = Stamp(store.timestamp().0 + 1);
         store.apply(&entry_after(&store, timestamp, watch(connection, 2, 0, &keys(KEYS_MAX))), None);
     }
-    assert!(!runs(&mut store, fitting, 2) && runs(&mut store, fitting - 1, 2), "the oldest has made room");
+    assert!(
+        !runs(&mut store, fitting, 2) && runs(&mut store, fitting - 1, 2),
+        "the oldest watch was evicted"
+    );
     let last = store.timestamp();
     tick(&mut store, Stamp(last.0 + AGE_MS_MAX - 1));
     assert!(!runs(&mut store, 1, 2) && runs(&mut store, 0, 2));

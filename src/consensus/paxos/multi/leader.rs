@@ -197,7 +197,7 @@ impl Leader {
         while let Some(slot) = self.proposer.take_chosen() {
             assert_eq!(slot, replica.commit().next());
             replica.commit_next(out);
-            let entry = replica.learner.get(slot).expect("it is not evicted before the burst ends");
+            let entry = replica.learner.get(slot).expect("an entry is not evicted before the turn ends");
             // The clients of the node that submitted the entry are waiting for it, and all nodes act on a
             // membership change. Other followers can learn of the commit from the next message.
             let is_for_all = is_change(entry) || replica.roles.boundary() == Some(slot);

@@ -55,7 +55,7 @@ fn checkpoints_and_the_evidence_made_of_them_need_cosignatures() {
     let Some(Message::Accuse { proof }) =
         accusation(&deliver_to(&mut two, 4, Message::checkpoint(vote, signature, false)))
     else {
-        panic!("two checkpoints convict their signer")
+        panic!("two conflicting checkpoints prove their signer faulty")
     };
     let (whole, three) = (Accusation::decode(proof.bytes()).unwrap(), replica(3));
     assert!(three.rules().proves_fault(&whole));

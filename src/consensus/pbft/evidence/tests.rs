@@ -80,15 +80,15 @@ fn byzantine_node_detected_by_two_assignments_and_everybody_leaves_its_view() {
     assert_eq!(accusation(&deliver_to(&mut two, 1, pre_prepare(5))), None);
     let out = deliver_to(&mut two, 1, pre_prepare(6));
     assert_eq!(proven_faults(&two), [(1, "two-proposals")]);
-    assert_eq!(out.fault_proofs.len(), 1, "the keeper gets it");
+    assert_eq!(out.fault_proofs.len(), 1, "the proof is output for storage");
     assert_eq!((two.view(), two.is_active()), (View(1), false));
-    let accuse = accusation(&out).expect("the others are told");
+    let accuse = accusation(&out).expect("an accusation is sent");
     let mut three = replica(3, 4);
     let out = deliver_to(&mut three, 2, accuse.clone());
     assert_eq!(
         (proven_faults(&three), three.view()),
         (proven_faults(&two), View(1)),
-        "it has seen neither assignment"
+        "the accusation alone proves the fault"
     );
     assert!(accusation(&out).is_some() && out.faults.is_empty());
     let out = deliver_to(&mut three, 4, accuse);
@@ -109,16 +109,16 @@ fn proofs_are_resent_to_a_peer_that_reconnects() {
     deliver_to(&mut two, 1, pre_prepare(5));
     deliver_to(&mut two, 1, pre_prepare(6));
     let mut three = replica(3, 4);
-    deliver_to(&mut three, 2, lost(&mut two).expect("it is told"));
+    deliver_to(&mut three, 2, lost(&mut two).expect("the accusation is resent"));
     assert_eq!(proven_faults(&three), [(1, "two-proposals")]);
-    assert_eq!(lost(&mut two), None, "not at every loss of a link that comes and goes");
+    assert_eq!(lost(&mut two), None, "a flapping link does not cause a resend each time");
 }
 
 /// Like `pre_prepare`, with the given signature.
 fn signed(stamp: u64, signature: Signature) -> Message {
     match pre_prepare(stamp) {
         Message::PrePrepare { view, proposals, .. } => Message::PrePrepare { view, proposals, signature },
-        _ => unreachable!("it is one"),
+        _ => unreachable!("the message is a pre-prepare"),
     }
 }
 fn faults(out: Outbox) -> Vec<FaultKind> {
@@ -131,7 +131,7 @@ fn a_primary_with_invalid_signatures_is_detected_although_it_makes_progress() {
     for (signature, is_byzantine) in [(None, false), (Some(Signature([7; 64])), true)] {
         let mut two = replica(2, 4);
         deliver_to(&mut two, 1, signature.map_or_else(|| pre_prepare(5), |signature| signed(5, signature)));
-        let (now, mut out) = (two.deadline().expect("it says where it stands"), Outbox::default());
+        let (now, mut out) = (two.deadline().expect("the status timer is set"), Outbox::default());
         out.enter(GROUP_ONE);
         two.step(now, Input::Timeout, &mut out);
         let complains = sent_messages(&out, |message| match message {
@@ -143,7 +143,7 @@ fn a_primary_with_invalid_signatures_is_detected_although_it_makes_progress() {
         let status = Message::Status(Status { complains: true, ..Status::at(View(0), Slot::ZERO) });
         deliver_to(&mut two, 3, status);
         assert_eq!(two.view(), View(u64::from(is_byzantine)));
-        assert_eq!(proven_faults(&two), [], "nobody else could be convinced");
+        assert_eq!(proven_faults(&two), [], "a bad signature is no transferable proof");
     }
 }
 
@@ -155,7 +155,7 @@ fn equivocation_with_invalid_signatures_is_detected_but_yields_no_proof() {
     assert_eq!(
         sent_messages(&out, |m| matches!(m, Message::Prepare { .. }).then_some(())).len(),
         1,
-        "it is followed"
+        "the backup prepares the proposal"
     );
     assert_eq!(faults(out), []);
     let (view, slot) = (View(0), Slot(1));
@@ -169,7 +169,7 @@ fn equivocating_primary_that_splits_the_group_is_proven_faulty_by_its_signatures
     let (mut two, mut three) = (replica(2, 4), replica(3, 4));
     let prepare = |out: &Outbox| {
         let of = |message: &Message| matches!(message, Message::Prepare { .. }).then(|| message.clone());
-        sent_messages(out, of).pop().expect("it prepares")
+        sent_messages(out, of).pop().expect("a prepare is sent")
     };
     let prepare_of_two = prepare(&deliver_to(&mut two, 1, pre_prepare(5)));
     deliver_to(&mut three, 1, pre_prepare(6));
@@ -178,7 +178,7 @@ fn equivocating_primary_that_splits_the_group_is_proven_faulty_by_its_signatures
     assert_eq!(
         (shown.len(), proven_faults(&three).len()),
         (1, 0),
-        "a prepare is not signed: it convicts nobody"
+        "a prepare is unsigned, so it proves no fault"
     );
     let again = deliver_to(&mut three, 2, prepare_of_two);
     assert!(sent_messages(&again, |m| matches!(m, Message::Shown { .. }).then_some(())).is_empty());
@@ -197,7 +197,7 @@ fn a_false_accusation_proves_nothing_and_is_verified_once() {
             let votes = proposals.iter().map(|p| Vote { slot: p.entry.slot, digest: digest(&p.entry) });
             SignedProposals { view, votes: votes.collect(), signature, cosignature: Default::default() }
         }
-        _ => unreachable!("it is one"),
+        _ => unreachable!("the message is a pre-prepare"),
     };
     let accuse = |accused, one, other| {
         let proof = Proof::Proposals(one, other);
@@ -219,7 +219,7 @@ fn a_false_accusation_proves_nothing_and_is_verified_once() {
     }
     let true_one = accuse(1, proposals(5), proposals(6));
     deliver_to(&mut two, 4, true_one.clone());
-    assert_eq!(proven_faults(&two), [], "who slandered once is not heard again");
+    assert_eq!(proven_faults(&two), [], "a replica that accused falsely is ignored afterwards");
     deliver_to(&mut two, 3, true_one);
     assert_eq!(proven_faults(&two), [(1, "two-proposals")]);
 }
@@ -231,7 +231,7 @@ fn signatures_of_clients_prove_no_fault_of_a_client_or_member() {
     let known = (1..=4).chain(clients).map(|node| (NodeId(node), key(node).public()));
     let signed_vote = |node, value| match checkpoint(node, value) {
         Message::Checkpoint { vote, signature, .. } => (vote, signature),
-        _ => unreachable!("it is one"),
+        _ => unreachable!("the message is a checkpoint"),
     };
     let others = clients.map(|client| (NodeId(client), signed_vote(client, 1).1)).into();
     let of_a_member = Proof::Checkpoint { signed_vote: signed_vote(3, 2), digest: Digest([1; 32]), others };
@@ -261,7 +261,9 @@ fn a_false_checkpoint_is_proven_by_a_quorum_in_any_order_of_arrival() {
     deliver_to(&mut one, 7, checkpoint(7, 1));
     deliver_to(&mut one, 7, checkpoint(7, 2));
     assert_eq!(proven_faults(&one), [(7, "two-checkpoints")]);
-    let Message::Checkpoint { vote, .. } = checkpoint(6, 1) else { unreachable!("it is one") };
+    let Message::Checkpoint { vote, .. } = checkpoint(6, 1) else {
+        unreachable!("the message is a checkpoint")
+    };
     deliver_to(&mut one, 6, Message::Checkpoint { vote, signature: Signature::NONE, kept: false });
     assert!(!one.has_checkpoint_of(NodeId(6), vote.slot) && one.has_checkpoint_of(NodeId(7), vote.slot));
 }
@@ -280,9 +282,9 @@ fn an_unjustified_new_view_proves_its_primary_faulty() {
     new_view.signature = key(2).sign(&new_view.signed(GROUP_ONE));
     deliver_to(&mut one, 3, Message::NewView(new_view.into()));
     assert_eq!(proven_faults(&one), [(2, "bad-new-view")]);
-    assert_eq!(one.view(), View(0), "one liar's word moves nobody");
+    assert_eq!(one.view(), View(0), "one faulty replica cannot force a view change");
     one.leave(Instant::ZERO, View(1), &mut Outbox::default());
-    assert_eq!(one.view(), View(2), "the view of a convict is no view to wait for");
+    assert_eq!(one.view(), View(2), "the view of a proven faulty primary is skipped");
 }
 
 /// A new-view for view 1 with the view-changes of these nodes.
@@ -319,7 +321,7 @@ fn two_new_views_for_one_view_prove_the_primary_faulty() {
     let out = deliver_to(&mut one, 3, Message::NewView(new_view_from([1, 2, 4]).into()));
     assert_eq!((proven_faults(&one), one.view()), (vec![(2, "two-new-views")], View(2)));
     let mut three = replica(3, 4);
-    deliver_to(&mut three, 1, accusation(&out).expect("the others are told"));
+    deliver_to(&mut three, 1, accusation(&out).expect("an accusation is sent"));
     assert_eq!(proven_faults(&three), proven_faults(&one));
 }
 
@@ -354,13 +356,20 @@ fn only_contradictions_count_as_proof_from_another_epoch_and_are_verified_once()
         SignedProposals { view, votes, signature, cosignature: Default::default() }
     };
     assert_eq!(accuse(&mut one, Proof::NewView(Box::new(new_view))), 0);
-    assert!(proven_faults(&one).is_empty() && one.evidence.from_other_epochs.is_empty(), "nobody has looked");
+    assert!(
+        proven_faults(&one).is_empty() && one.evidence.from_other_epochs.is_empty(),
+        "the proof is neither verified nor kept"
+    );
     let mut other = replica(1, 4);
     assert_eq!(accuse(&mut other, Proof::Proposals(proposals(1, 2), proposals(2, 2))), 0);
     assert_eq!(proven_faults(&other), [(2, "two-proposals")]);
-    assert_eq!(accuse(&mut one, Proof::Proposals(proposals(1, 7), proposals(2, 7))), 0, "an earlier key's");
+    assert_eq!(
+        accuse(&mut one, Proof::Proposals(proposals(1, 7), proposals(2, 7))),
+        0,
+        "the proof is signed with an earlier key"
+    );
     assert_eq!(accuse(&mut one, Proof::Proposals(proposals(1, 2), proposals(2, 2))), 0);
-    assert_eq!(proven_faults(&one), [], "not again in this epoch");
+    assert_eq!(proven_faults(&one), [], "no further proof is checked in this epoch");
     one.evidence.forgive(NodeSet::default());
     assert_eq!(accuse(&mut one, Proof::Proposals(proposals(1, 2), proposals(2, 2))), 0);
     assert_eq!(proven_faults(&one), proven_faults(&other));
@@ -375,7 +384,7 @@ fn views_of_a_faulty_replica_are_skipped_even_after_a_restart() {
     assert_eq!(
         (proven_faults(&one), one.view()),
         (vec![(2, "two-checkpoints")], View(0)),
-        "it is not primary now"
+        "the faulty replica is not the current primary"
     );
     let proofs: Vec<Body> = one.proofs().map(|(.., body)| body.clone()).collect();
     let mut again = replica(1, 7);
@@ -480,13 +489,13 @@ fn backups_complain_in_this_view_about_a_primary_that_withholds_signatures() {
         asked += shown(&fire_status_timer(&mut two)).len();
         assert!(
             two.peers.status_at() < Instant::ZERO.after(Duration::from_secs(10)),
-            "it is patient for ever"
+            "the backup never complains"
         );
     }
     assert!(2 <= asked, "{asked}");
     deliver_to(&mut two, 1, signed_later(5));
     fire_status_timer(&mut two);
-    assert!(!two.complains(), "it was slow");
+    assert!(!two.complains(), "a late signature causes no complaint");
 }
 
 #[test]
@@ -505,7 +514,10 @@ fn a_primary_that_equivocates_before_signing_is_distrusted_or_proven_faulty() {
     let of_prepare = |m: &Message| matches!(m, Message::Prepare { .. }).then(|| m.clone());
     let prepare_of_two = sent_messages(&deliver_to(&mut two, 1, unsigned(5)), of_prepare).remove(0);
     deliver_to(&mut three, 1, unsigned(6));
-    assert!(shown(&deliver_to(&mut three, 2, prepare_of_two)).is_empty(), "there is nothing to show yet");
+    assert!(
+        shown(&deliver_to(&mut three, 2, prepare_of_two)).is_empty(),
+        "there is no signed proposal to forward yet"
+    );
     deliver_to(&mut two, 1, signed_later(5));
     let shown = shown(&deliver_to(&mut three, 1, signed_later(6))).remove(0);
     deliver_to(&mut two, 3, shown);
@@ -520,7 +532,7 @@ fn a_backup_that_got_a_different_value_distrusts_the_primary_without_a_signature
     let slot = Slot(1);
     let prepare = Message::Prepare { view, votes: vec![Vote { slot, digest: digest(&proposals[0].entry) }] };
     assert_eq!(faults(deliver_to(&mut four, 2, prepare.clone())), []);
-    assert!(!four.complains(), "one may lie");
+    assert!(!four.complains(), "one conflicting prepare may come from a faulty replica");
     assert_eq!(faults(deliver_to(&mut four, 3, prepare)), [FaultKind::Equivocates { view, slot }]);
     assert!(four.complains());
     // Here the backup learns of the other value only when it is decided.

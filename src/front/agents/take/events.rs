@@ -71,7 +71,7 @@ impl Take {
         while 0 < self.ports.plans.space()
             && let Some(plan) = self.context.subscribers.next_plan(index)
         {
-            assert!(self.ports.plans.push(Planned { conn_id: index, plan }).is_ok(), "there was room");
+            assert!(self.ports.plans.push(Planned { conn_id: index, plan }).is_ok(), "the ring had space");
         }
     }
 }

@@ -236,7 +236,7 @@ impl Take {
         });
         let flow = Arc::new(Flow::default());
         let plan = Plan::Open { fd, flow: flow.clone() };
-        assert!(self.ports.plans.push(Planned { conn_id: index, plan }).is_ok(), "there was room");
+        assert!(self.ports.plans.push(Planned { conn_id: index, plan }).is_ok(), "the ring had space");
         self.context.counters.connections += 1;
         self.last_generation = (self.last_generation + 1) & GENERATION_MASK;
         let place = index as usize;
@@ -355,7 +355,7 @@ impl Take {
         for plan in self.context.plans.drain(..) {
             assert!(
                 self.ports.plans.push(Planned { conn_id: index, plan }).is_ok(),
-                "the session keeps to the room"
+                "a session emits no more plans than the ring has space for"
             );
         }
     }

@@ -332,7 +332,7 @@ impl FrontEnd {
                 }
             }
         }
-        panic!("the front does not come to rest");
+        panic!("the front end never becomes idle");
     }
 }
 
@@ -436,7 +436,7 @@ fn a_client_that_does_not_read_for_too_long_is_closed() {
     front_end.run();
     let begun = front_end.driver.now;
     while !front_end.driver.at(fd).closed {
-        front_end.driver.now = front_end.take.deadline().expect("somebody is watched");
+        front_end.driver.now = front_end.take.deadline().expect("a connection has a deadline");
         front_end.run();
     }
     let waited = front_end.driver.now.since(begun);
@@ -490,7 +490,7 @@ fn a_pipeline_of_long_replies_runs_only_as_fast_as_its_replies_fit() {
         assert_eq!(
             asked(&front_end),
             most,
-            "{before:?} {command:?}: three of a megabyte and a little have room"
+            "{before:?} {command:?}: three replies of just over a megabyte fit"
         );
         let mut answered = 0;
         while answered < 1000 {

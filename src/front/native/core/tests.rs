@@ -122,7 +122,7 @@ fn a_signed_batch_goes_to_the_primary_and_is_answered_by_f_plus_one_equal_replie
     reply(&mut core, 4, WRITES, 1, WRONG);
     reply(&mut core, 4, WRITES, 1, WRONG);
     reply(&mut core, 1, WRITES, 1, RIGHT);
-    assert_eq!(answers(&mut core), [], "one voice each");
+    assert_eq!(answers(&mut core), [], "each replica counts once");
     reply(&mut core, 2, WRITES, 1, RIGHT);
     assert_eq!(answers(&mut core), [(1, Some(Bytes::from_static(RIGHT)))]);
     assert_eq!((core.counters().contradicted, core.primary()), (1, NodeId(2)), "f + 1 say who leads");
@@ -275,7 +275,11 @@ fn a_replica_that_asks_for_signatures_gets_them_at_once_and_from_then_on() {
         [refused(6, 2, Refusal::Unsigned), refused(7, 9, Refusal::Unsigned), refused(7, 2, Refusal::Draining)]
     {
         core.receive(Instant::ZERO, from, message);
-        assert_eq!(sent(&mut core), [], "an earlier life's, a stranger's, another reason");
+        assert_eq!(
+            sent(&mut core),
+            [],
+            "refusals for an old incarnation, from a non-member or for another reason are ignored"
+        );
     }
     let (from, message) = refused(7, 2, Refusal::Unsigned);
     core.receive(Instant::ZERO, from, message.clone());
@@ -326,7 +330,7 @@ fn a_long_reply_comes_from_one_replica_and_counts_when_others_confirm_its_digest
         };
         core.receive(Instant::ZERO, NodeId(from), Message::Replied(reply));
     }
-    assert_eq!(answers(&mut core), [], "enough agree, but nobody has said it");
+    assert_eq!(answers(&mut core), [], "enough digests match, but no replica has sent the full reply");
     reply(&mut core, 2, WRITES, 1, RIGHT);
     assert_eq!(answers(&mut core), [(1, Some(Bytes::from_static(RIGHT)))]);
 }
@@ -357,7 +361,7 @@ fn with_fast_reads_both_reads_and_writes_need_2f_plus_1_equal_replies() {
     write(&mut core, Instant::ZERO, 1);
     for lane in [FAST_READS, WRITES] {
         (1..=2).for_each(|from| reply(&mut core, from, lane, 1, RIGHT));
-        assert_eq!(answers(&mut core), [], "f + 1 may all be those that a write has not come to");
+        assert_eq!(answers(&mut core), [], "f + 1 replicas may all have missed a write");
         reply(&mut core, 4, lane, 1, RIGHT);
         assert_eq!(answers(&mut core).len(), 1);
     }
@@ -428,7 +432,11 @@ fn a_new_epoch_changes_the_members_and_the_quorum_and_pending_batches_are_resent
     for from in [5, 6] {
         reply_of(1, &mut core, from, WRITES, 1, RIGHT);
     }
-    assert_eq!(answers(&mut core), [], "of seven two may lie, and what the fourth said was of another epoch");
+    assert_eq!(
+        answers(&mut core),
+        [],
+        "two of seven may be faulty, and the fourth reply was for another epoch"
+    );
     reply_of(1, &mut core, 9, WRITES, 1, RIGHT);
     assert_eq!(answers(&mut core).len(), 1);
 }
@@ -440,7 +448,7 @@ fn a_reply_of_another_epoch_does_not_count_but_triggers_a_certificate_request() 
     sent(&mut core);
     let soon = Instant::ZERO.after(ASK_PAUSE);
     core.timeout(soon);
-    assert_eq!(asked(&mut core).0, Vec::<u8>::new(), "nobody has said anything");
+    assert_eq!(asked(&mut core).0, Vec::<u8>::new(), "no replica has replied yet");
     for from in 1..=4 {
         reply_of(3, &mut core, from, FAST_READS, 1, RIGHT);
     }
@@ -476,7 +484,7 @@ fn resends_stop_once_the_client_has_adapted_to_a_slow_group() {
     assert_eq!(
         again,
         [2, 3, 3, 3, 3, 3],
-        "what goes again gives no sample, but the silence stays long until one comes"
+        "a retransmission gives no sample, and the timeout stays long until one arrives"
     );
 }
 

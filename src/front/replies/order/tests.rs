@@ -146,7 +146,7 @@ fn a_connection_closes_when_all_is_answered_and_sent() {
     assert!(flows[0].is_gone());
     let again: Arc<Flow> = Arc::default();
     open(&mut order, FIRST, &again);
-    assert!(order.line_of(FIRST, 1).is_none(), "completions of the first life find nobody");
+    assert!(order.line_of(FIRST, 1).is_none(), "completions for the previous connection are dropped");
     assert!(order.line_of(FIRST, 2).is_some() && !again.is_gone());
 }
 

@@ -129,10 +129,10 @@ fn snapshot_manager_results_are_taken_while_its_requests_wait() {
     agent.waiting.keeps.extend((1..=2 * KEEPS_WAITING_MAX as u64).map(|job| (GROUP_ONE, fetch(job))));
     let gone = |job| Kept::Fetched { job: JobId(job), group: GROUP_ONE, chunk: None };
     for job in 1..=40 {
-        assert!(answer.push(gone(job)).is_ok(), "the keeper is kept waiting with answer {job}");
+        assert!(answer.push(gone(job)).is_ok(), "the snapshot manager is blocked on answer {job}");
         agent.work(&mut driver);
     }
-    assert!(KEEPS_WAITING_MAX < agent.waiting.keeps.len(), "no errand was lost");
+    assert!(KEEPS_WAITING_MAX < agent.waiting.keeps.len(), "no pending read was lost");
 }
 
 /// `resume` reports that the thread was paused, which extends the timeouts of requests. A write survives

@@ -522,7 +522,7 @@ fn allocated_space_reads_as_zeros() {
 fn a_directory_is_synced_asynchronously_and_a_missing_one_fails() {
     let scratch = Scratch::new("directory");
     let mut driver = TestDriver::new(small());
-    let made = scratch.path().join("made").parent().expect("a file lies in a directory").to_path_buf();
+    let made = scratch.path().join("made").parent().expect("the path has a parent").to_path_buf();
     driver.submit(Op::SyncDirectory { path: made }, token(1));
     assert_eq!(describe(&next(&mut driver, token(1)).outcome), "synced");
     driver.submit(Op::SyncDirectory { path: scratch.path().join("nothing") }, token(2));

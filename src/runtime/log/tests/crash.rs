@@ -164,7 +164,7 @@ fn a_crash_while_the_segment_changes_recovers_a_prefix() {
             world.append();
             place += 1;
         }
-        assert_eq!(world.log.segment_count(), 2, "the change lies between the batches in flight");
+        assert_eq!(world.log.segment_count(), 2, "the segment changes between the batches in flight");
         world.lose_power(|s| if survivors >> s.write & 1 == 1 { Survival::New } else { Survival::Old });
         world.restart_and_check();
         let kept = survivors.trailing_ones() as usize;

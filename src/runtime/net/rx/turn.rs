@@ -193,7 +193,7 @@ fn pass(ring: &mut Producer<Incoming>, load: &mut Waiting, incoming: Incoming) {
 }
 
 fn push<T>(ring: &mut Producer<T>, value: T) {
-    assert!(ring.push(value).is_ok(), "the caller has looked for room");
+    assert!(ring.push(value).is_ok(), "the caller checked for space");
 }
 
 #[cfg(test)]
@@ -212,7 +212,7 @@ mod tests {
         let (member, client) = (1, NODES_MAX as u8 + 1);
         for _ in 0..100 {
             pass(&mut tx, &mut waiting, frame(member));
-            assert!(waiting.has_space(&mut tx, NodeId(client)), "a member takes no client's part");
+            assert!(waiting.has_space(&mut tx, NodeId(client)), "a member does not use a client's quota");
             rx.pop().expect("it was passed on");
         }
         pass(&mut tx, &mut waiting, frame(client));

@@ -105,7 +105,7 @@ impl Backup {
                     world.nodes[index(node)]
                         .data_disk
                         .put_whole(&path, &bytes)
-                        .expect("an empty disk has room");
+                        .expect("an empty disk has space");
                 }
                 seeds.push(seed);
             }

@@ -78,8 +78,8 @@ fn signed_bytes(group: GroupId, header: &[u8], body: &[u8]) -> Vec<u8> {
 
 /// Adds the signature to a piece of a restore.
 pub(super) fn sign(group: GroupId, piece: &[u8], key: &SigningKey) -> Bytes {
-    let mut args = Frames::new(piece).next().expect("a piece is a frame").args();
-    let (header, body) = args.next().zip(args.next()).expect("a piece has a head and a body");
+    let mut args = Frames::new(piece).next().expect("a restore chunk is a frame").args();
+    let (header, body) = args.next().zip(args.next()).expect("a restore chunk has a header and a body");
     batch(IMPORT, &[header, body, &key.sign(&signed_bytes(group, header, body)).0])
 }
 
