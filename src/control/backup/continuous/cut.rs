@@ -27,6 +27,9 @@ struct Seen {
     /// The number and the first slot of each step, in ascending order. The commit counts as the step
     /// `COMMIT`.
     steps: Vec<(u32, u64)>,
+    /// The slot at which the part was told to run after a takeover. That needs the other parts, as a step
+    /// does, but no step needs it.
+    confirmed: Option<u64>,
     /// All groups that take part in the transaction.
     groups: Vec<GroupId>,
 }
@@ -41,6 +44,10 @@ impl Seen {
     }
 }
 
+fn messages(batch: &[u8]) -> impl Iterator<Item = Message<'_>> {
+    Frames::new(batch).filter_map(|frame| Message::decode(&frame))
+}
+
 /// The information from one group's entries that determines its cut.
 #[derive(Default)]
 pub(crate) struct Scan {
@@ -51,6 +58,8 @@ pub(crate) struct Scan {
     /// Whether an entry after the time to restore has been seen.
     is_past_until: bool,
     transactions: SortedMap<Id, Seen>,
+    /// The chunks of messages that are too long for one batch.
+    uploads: SortedMap<Id, Vec<Vec<u8>>>,
 }
 
 impl Scan {
@@ -70,23 +79,34 @@ impl Scan {
         if body.first() != Some(&OPCODE) || entry.stamp.0.saturating_add(RECENT_MS) < until {
             return;
         }
-        for message in Frames::new(body).filter_map(|frame| Message::decode(&frame)) {
-            let seen = self
-                .transactions
-                .entry(message.id)
-                .or_insert_with(|| Seen { first: (slot, entry.stamp.0), ..Seen::default() });
+        for message in messages(body) {
             match message.verb {
-                // A long part is uploaded in chunks, and arrives with `Large`.
-                Verb::Chunk if seen.steps.is_empty() && seen.groups.is_empty() => seen.first.0 = slot + 1,
-                Verb::Prepare | Verb::Enqueue => seen
-                    .groups
-                    .extend(Part::decode(message.body).into_iter().flat_map(|it| decode_groups(it.groups))),
-                Verb::Commit => seen.add_step(COMMIT, slot),
-                verb if (Verb::Run..=Verb::Script).contains(&verb) || verb == Verb::Discard => {
-                    seen.add_step(message.number, slot)
+                Verb::Chunk => {
+                    let chunks = self.uploads.entry(message.id).or_default();
+                    chunks.extend((message.number as usize == chunks.len()).then(|| message.body.into()));
                 }
-                _ => {}
+                Verb::Large => {
+                    let whole = self.uploads.remove(&message.id).unwrap_or_default().concat();
+                    messages(&whole).for_each(|inner| self.add_message(inner, slot, entry.stamp.0));
+                }
+                _ => self.add_message(message, slot, entry.stamp.0),
             }
+        }
+    }
+
+    fn add_message(&mut self, message: Message<'_>, slot: u64, time_ms: u64) {
+        let first = || Seen { first: (slot, time_ms), ..Seen::default() };
+        let seen = self.transactions.entry(message.id).or_insert_with(first);
+        match message.verb {
+            Verb::Prepare | Verb::Enqueue => seen
+                .groups
+                .extend(Part::decode(message.body).into_iter().flat_map(|it| decode_groups(it.groups))),
+            Verb::Confirm => _ = seen.confirmed.get_or_insert(slot),
+            Verb::Commit => seen.add_step(COMMIT, slot),
+            verb if (Verb::Run..=Verb::Script).contains(&verb) || verb == Verb::Discard => {
+                seen.add_step(message.number, slot)
+            }
+            _ => {}
         }
     }
 
@@ -118,10 +138,11 @@ fn first_torn_slot(scans: &SortedMap<GroupId, Scan>, scan: &Scan, until: u64) ->
             takes_part && !other.keeps(id, step, seen.first.1, until)
         })
     };
-    let torn = scan.transactions.iter().filter_map(|(id, seen)| {
-        seen.steps.iter().find(|&&(step, slot)| slot <= scan.last && lacks_cause(id, seen, step))
+    let torn = scan.transactions.iter().flat_map(|(id, seen)| {
+        let steps = seen.steps.iter().copied().chain(seen.confirmed.map(|slot| (0, slot)));
+        steps.filter(move |&(step, slot)| slot <= scan.last && lacks_cause(id, seen, step))
     });
-    torn.map(|(_, slot)| *slot).min()
+    torn.map(|(_, slot)| slot).min()
 }
 
 #[cfg(test)]
@@ -133,6 +154,19 @@ mod tests {
 
     /// Each message is its verb, its transaction, and its time relative to `UNTIL`.
     fn cut(logs: [&[(Verb, u8, i64)]; 2]) -> Vec<u64> {
+        let cuts = cut_with(logs, |message| message);
+        assert_eq!(cut_with(logs, uploaded), cuts, "uploaded messages give the same cuts");
+        cuts
+    }
+
+    fn uploaded(message: Vec<u8>) -> Vec<u8> {
+        let id = [0xff; 18];
+        let chunk = |(number, body)| Message { number, body, ..Message::new(Verb::Chunk, id) };
+        let messages = (0..).zip(message.chunks(16)).map(chunk).chain([Message::new(Verb::Large, id)]);
+        messages.flat_map(|message| message.encode()).collect()
+    }
+
+    fn cut_with(logs: [&[(Verb, u8, i64)]; 2], send: fn(Vec<u8>) -> Vec<u8>) -> Vec<u64> {
         let part = Part {
             priority: 0,
             timeout_ms: 0,
@@ -147,11 +181,8 @@ mod tests {
         let scan = |log: &[(Verb, u8, i64)]| {
             let mut scan = Scan::new(0, 0);
             for (slot, (verb, id, time)) in (1..).zip(log) {
-                let body = Body::new(
-                    Message { body: &part, number: slot as u32, ..Message::new(*verb, [*id; 18]) }
-                        .encode()
-                        .into(),
-                );
+                let message = Message { body: &part, number: slot as u32, ..Message::new(*verb, [*id; 18]) };
+                let body = Body::new(send(message.encode()).into());
                 scan.add(
                     &Entry {
                         slot: Slot(slot),
@@ -184,6 +215,14 @@ mod tests {
             [1, 1],
             "one cut causes the next"
         );
+    }
+
+    #[test]
+    fn a_confirmation_needs_all_parts_and_no_step_needs_it() {
+        use Verb::{Commit, Confirm, Enqueue};
+        assert_eq!(cut([&[(Enqueue, 1, -9), (Confirm, 1, -8)], &[(Enqueue, 1, 4)]]), [1, 0]);
+        let whole = [(Enqueue, 1, -9), (Commit, 1, -8)];
+        assert_eq!(cut([&whole, &[(Enqueue, 1, -9), (Confirm, 1, 1), (Commit, 1, 2)]]), [2, 1]);
     }
 
     #[test]
