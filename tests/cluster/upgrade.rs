@@ -122,11 +122,16 @@ fn the_level_rises_in_regional_and_hierarchical_classes() {
 }
 
 #[test]
-fn a_witness_learns_that_the_level_has_risen() {
-    let mut cluster = Cluster::init("level-witness", 2).with("cluster", "initial_level", 3).serving();
+fn a_witness_learns_that_the_level_has_risen_and_is_healthy_without_knowing_it() {
+    let cluster = Cluster::init_flags("level-witness", 2, &["--shards", "2"]);
+    let mut cluster = cluster.with("cluster", "initial_level", 3).serving();
     let file = cluster.start_new(3);
     cluster.ctl_ok(["members", "add", "--role", "witness", "--member", &file]);
     await_some(|| level(&cluster, 3).filter(|level| *level == NEWEST), || "the witness has the level".into());
+    cluster.kill(2);
+    cluster.await_election();
+    cluster.restart(3);
+    cluster.await_status(3, "/readyz?exclude=role", 200);
 }
 
 /// Runs a transaction whose second command exceeds a limit, and returns whether the first command's write

@@ -88,7 +88,12 @@ pub fn readiness(status: &Status, groups: &Groups) -> Result<String, String> {
         return Err(format!("the event loop of core {core} is stalled"));
     }
     let hosted = || groups.all.values().filter(|group| group.is_member);
-    let mut loading = hosted().filter(|group| !group.is_serving());
+    // A witness and a replica that is still being copied serve no requests, so their level does not matter.
+    // The level of group 1 has a check of its own.
+    let mut loading = hosted().filter(|group| match group.id != GROUP_ONE && group.is_settled_member() {
+        true => !group.is_serving(),
+        false => group.status.loaded.get() == 0,
+    });
     match loading.next() {
         Some(first) => Err(format!("group {} and {} more are loading", first.id, loading.count())),
         None => Ok(format!("{} hosted groups are loaded", hosted().count())),
