@@ -777,7 +777,7 @@ impl Table {
     }
     /// The logical bytes of the snapshot in progress that have not yet been taken as chunks.
     pub fn saving_lacking(&self) -> u64 {
-        self.saving.as_deref().map_or(0, Saving::lacking)
+        self.saving.as_deref().map_or(0, |saving| saving.lacking(&self.storage))
     }
     /// The bytes of snapshot chunks that are ready and not yet taken.
     pub fn saving_ready_bytes(&self) -> usize {

@@ -30,6 +30,9 @@ use std::sync::Arc;
 pub(crate) const CHUNK_BYTES: usize = 128 << 10;
 /// The most chunks in `Saving::taken`.
 const TAKEN_MAX: usize = 16;
+/// Without stubs, `Early` holds whole values until the snapshot ends. So the snapshot stops pausing once they
+/// amount to this fraction of the state.
+const EARLY_DIVISOR: u64 = 8;
 
 /// What a snapshot holds.
 pub(crate) enum Content {
@@ -260,9 +263,11 @@ impl Saving {
         }
     }
     /// The logical bytes of the state that have not yet been taken as chunks. This overestimates the bytes
-    /// that remain to be written.
-    pub fn lacking(&self) -> u64 {
+    /// that remain to be written. It is 0 if the snapshot should not pause.
+    pub fn lacking(&self, storage: &Storage) -> u64 {
+        let early_bytes = self.early.as_ref().map_or(0, |early| early.bytes.len() as u64);
         match self.content {
+            _ if storage.disk.is_none() && self.memory / EARLY_DIVISOR < early_bytes => 0,
             Content::Whole => self.memory.saturating_sub(self.taken_bytes),
             _ => (u128::from(self.memory) * (self.buckets - self.next) as u128 / self.buckets as u128) as u64,
         }

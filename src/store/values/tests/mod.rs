@@ -362,6 +362,24 @@ impl Host {
 }
 
 #[test]
+fn a_snapshot_without_stubs_stops_pausing_before_writes_have_copied_the_state() {
+    use quorate_core::machine::StateMachine;
+    let mut store = Store::new(OPTIONS);
+    let write = |store: &mut Store, keys: std::ops::Range<u32>| {
+        let mut body = Vec::new();
+        keys.for_each(|key| _ = command(&mut body, 0, &argv(&format!("SET {key} {}", "v".repeat(100)))));
+        crate::tests::support::apply_batch(store, Stamp(0), 0, body);
+        keyspace(store).snapshot_remaining()
+    };
+    // Only short buckets are written early.
+    write(&mut store, 0..500);
+    keyspace(&mut store).set_snapshot_purpose(SnapshotPurpose::Incremental { base: None });
+    store.begin_snapshot();
+    assert_ne!(write(&mut store, 0..4), 0);
+    assert_eq!(write(&mut store, 4..250), 0);
+}
+
+#[test]
 fn indexes_read_cold_documents_without_blocking_and_give_the_same_replies() {
     use crate::commands::search::tests::planner::{KEYS, definitions, search, write};
     let (prng, mut host, mut plain) = (&mut Prng::from_seed(7), Host::new(0), Store::new(OPTIONS));
