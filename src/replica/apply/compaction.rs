@@ -49,7 +49,6 @@ impl<M: HostedMachine> Hosted<M> {
         steps.begun.set(number);
         if steps.damaged.get() == number && steps.purged.get() != number {
             self.retire_values(false);
-            self.keyspace_mut().skip_purge();
             steps.clean_from.set(self.applier().applied().next().0);
             steps.purged.set(number);
         }

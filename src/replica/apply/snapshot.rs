@@ -247,7 +247,9 @@ impl<M: HostedMachine> Hosted<M> {
             self.usage.wanted_snapshot.set(0);
         }
         self.indexing.iter_mut().for_each(|indexing| indexing.has_new_snapshot = true);
-        let base = Some(Slot(self.usage.delta_base.get())).filter(|base| *base != Slot::ZERO);
+        // A delta keeps the files of its base, and those from before a purge may hold deleted data.
+        let oldest_base = self.usage.compaction.clean_from.get().max(1);
+        let base = Some(self.usage.delta_base.get()).filter(|base| oldest_base <= *base).map(Slot);
         self.begin_snapshot_for(SnapshotPurpose::Incremental { base }, shared.now, is_urgent);
     }
 

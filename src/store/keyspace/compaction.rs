@@ -146,25 +146,18 @@ impl Keyspace {
         }
     }
 
-    /// Call this right after a purge. Once nothing blocks the compaction, the next snapshot is made a full
-    /// one instead of a delta. Until then, the error is a phrase that completes the message "waits for the
-    /// group".
+    /// Call this right after a purge. While something blocks the compaction, the error is a phrase that
+    /// completes the message "waits for the group".
     pub fn finish_purge(&mut self, remains: &mut CompactionBlockers) -> Result<(), &'static str> {
         while let Some(next) = self.next_stage(remains)? {
             remains.stage = next;
         }
-        self.state.table.clear_delta_base();
         Ok(())
     }
 
     /// Whether a purge may read long values.
     pub fn has_large_collections(&self) -> bool {
         self.state.table.pages().owners_from(0).next().is_some()
-    }
-
-    /// Makes the next snapshot a full one, without a purge.
-    pub fn skip_purge(&mut self) {
-        self.state.table.clear_delta_base();
     }
 
     /// Whether only further purges are needed, so that they may follow each other quickly.

@@ -224,11 +224,6 @@ impl Table {
             || self.drop_queue.has_references()
     }
 
-    /// Makes the next checkpoint full.
-    pub fn clear_delta_base(&mut self) {
-        self.delta = None;
-    }
-
     /// Records that the state equals the checkpoint of `slot`, from which it was loaded.
     pub fn set_delta_base(&mut self, slot: Slot) {
         self.delta = Some(Box::new(Delta::new(slot, self.bucket_count())));
