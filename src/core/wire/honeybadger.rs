@@ -18,7 +18,7 @@ pub enum Message {
     Step {
         /// The epoch that it belongs to.
         epoch: u64,
-        /// An encoded [`protocol::honeybadger::Message`](quorate_consensus::honeybadger::Message).
+        /// An encoded `quorate_consensus::honeybadger::Message`.
         payload: Body,
     },
     /// The sender's progress.

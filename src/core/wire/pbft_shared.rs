@@ -17,7 +17,7 @@ pub struct SharedView {
 }
 
 impl SharedView {
-    /// Decodes the body of a message or record, and keeps that body. Returns `None` where [`NewView::decode`]
+    /// Decodes the body of a message or record, and keeps that body. Returns `None` where `NewView::decode`
     /// does.
     pub fn decode(body: Body) -> Option<SharedView> {
         Some(SharedView { new_view: NewView::decode(body.bytes())?.into(), body })

@@ -1,4 +1,4 @@
-//! [`Gate`]: holds back each message that depends on a log write until that write is durable, for all protocols. A *ticket* is the sequence number of a log write.
+//! `Gate`: holds back each message that depends on a log write until that write is durable, for all protocols. A *ticket* is the sequence number of a log write.
 
 use quorate_consensus::Send;
 use quorate_core::base::{GroupId, Ticket};

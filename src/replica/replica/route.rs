@@ -1,4 +1,4 @@
-//! [`Route`]: sends the batches of this node's clients to the leader, and tracks whether each may have been appended.
+//! `Route`: sends the batches of this node's clients to the leader, and tracks whether each may have been appended.
 //!
 //! A batch is outstanding from its submission until this node sees it take effect or gives up on it. It is
 //! resent after a change of leader, a loss on the link, or a timeout. Duplicates are harmless, and the order

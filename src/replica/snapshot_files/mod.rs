@@ -22,7 +22,7 @@ const SUFFIX: &str = ".qs";
 pub(crate) const TEMPORARY: &str = ".tmp";
 /// Marks the temporary file of a certified state that is being received.
 pub(crate) const GATHERED: &str = "gathered";
-/// For [`sweep_all`]: the group was dropped, so none of its files is needed.
+/// For `sweep_all`: the group was dropped, so none of its files is needed.
 pub const KEEP_NONE: Slot = Slot(u64::MAX);
 
 /// A snapshot's path.

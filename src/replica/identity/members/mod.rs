@@ -2,7 +2,7 @@
 //! those in its *charter file*, which holds a chain of epoch certificates.
 //!
 //! For changes by joint consensus, [`plan`] has the steps, `approval` the operator's signature, and
-//! [`stored`] the file in which a node keeps the result. [`quorate_control::members`] carries a change out.
+//! [`stored`] the file in which a node keeps the result. `quorate_control::members` carries a change out.
 
 pub mod approval;
 pub mod plan;
