@@ -36,6 +36,7 @@ PROGRAMS: dict[str, list[object]] = {
     "redis-py": [sys.executable, Path(__file__).parent / "redis-py/client.py"],
     "ioredis-5": ["node", INSTALLED / "ioredis/client.js"],
     "ioredis-6": ["node", INSTALLED / "ioredis/client.js"],
+    "node-redis": ["node", INSTALLED / "node-redis/client.js"],
     "go-redis": [INSTALLED / "go-redis/client"],
     "lettuce": ["java", "-cp", f"{INSTALLED}/lettuce:{INSTALLED}/lettuce/lib/*", "Client"],
 }
@@ -178,6 +179,21 @@ def test_every_node_announces_a_new_master(box: Sandbox) -> None:
         messages = (message["data"].split() for message in listener.listen())
         ports = next(words[2::2] for words in messages if words[0] == "mymaster" and words[2] == str(old.port))
         assert int(ports[1]) in {node.port for node in cluster.nodes if node is not old}
+
+
+def test_node_redis_leaves_a_master_that_hangs(box: Sandbox) -> None:
+    if "node-redis" not in CLIENTS:
+        pytest.skip("node-redis is not installed")
+    cluster = Cluster(box, 3, "--tls", "default")
+    hung = cluster.master()
+    cluster.nodes.remove(hung)
+    cluster.start_applications(["node-redis"], "default", cluster.nodes)
+    cluster.check_applications("at first")
+    os.kill(hung.child.pid, signal.SIGSTOP)
+    try:
+        cluster.check_applications("while the master hangs")
+    finally:
+        os.kill(hung.child.pid, signal.SIGCONT)
 
 
 def test_an_outage_and_a_restart_end_no_subscriber_of_a_single_node(box: Sandbox) -> None:

@@ -176,7 +176,9 @@ impl Monitor {
         let serving = membership.members.iter().filter(|member| !membership.witnesses.contains(member.id));
         let members = Vec::from_iter(serving.map(|member| Member::at(member.id, &member.client)));
         let (me, routes) = (self.directory.config().node.id, self.directory.routes().latest());
-        let nodes = Nodes { me, members: &members, unlinked: NodeSet(!connected.0), routes: &routes };
+        let cluster = u128::from_be_bytes(self.directory.config().cluster.id.0);
+        let nodes =
+            Nodes { me, cluster, members: &members, unlinked: NodeSet(!connected.0), routes: &routes };
         let health = Health { is_drained: !self.status.healing.may_lead(), is_log_stalled };
         self.masters.step(clock::monotonic(), &nodes, health, self.gossip.reports())
     }

@@ -7,7 +7,7 @@
 
 use super::SessionContext;
 use crate::replies::scan;
-use crate::shared::discovery::is_event_channel;
+use crate::shared::announcements::is_event_subscription;
 use crate::shared::hub::{KEYEVENT_PREFIX, KEYSPACE_PREFIX, Topic, after_database};
 use crate::shared::outages::Outages;
 use crate::shared::routes::Routes;
@@ -27,7 +27,7 @@ fn sources(routes: &Routes, topic: Topic, name: &[u8]) -> Vec<Range<u32>> {
         return only(routes.router.group_of(key));
     }
     match topic {
-        Topic::Channel if is_event_channel(name) => Vec::new(),
+        _ if is_event_subscription(topic, name) => Vec::new(),
         Topic::Channel if name.starts_with(KEYEVENT_PREFIX) => below(b""),
         Topic::Pattern if name.starts_with(NOTIFICATION_PREFIX) => {
             let keys = after_database(name, KEYSPACE_PREFIX);

@@ -20,6 +20,7 @@ use super::Identity;
 use crate::options::Options;
 use crate::replies::outbox::{COPIED_BYTES_MAX, SEND_BYTES_MAX};
 use crate::replies::plan::{Flow, Plan};
+use crate::shared::announcements::is_event_subscription;
 use crate::shared::hub::{Hub, Message, Topic};
 use bytes::Bytes;
 use quorate_core::base::{GROUP_ONE, GroupId, SortedMap, SortedSet};
@@ -256,9 +257,9 @@ struct Delivery<'a> {
 impl Delivery<'_> {
     fn try_pattern(&mut self, message: &Message, name: &[u8], conn_ids: &SortedSet<u32>) {
         let pattern = Pattern::new(name);
-        // The node's own announcements go only to patterns that begin with `+`, because an application that
-        // subscribes to `*` expects only its own messages.
-        if pattern.matches(&message.channel) && (name.starts_with(b"+") || !message.is_announcement()) {
+        // An application that subscribes to `*` expects only its own messages, not the node's announcements.
+        let wants_announcements = || name.starts_with(b"+") || is_event_subscription(Topic::Pattern, name);
+        if pattern.matches(&message.channel) && (!message.is_announcement() || wants_announcements()) {
             self.send(message, Some(name), conn_ids);
         } else if pattern.is_too_costly() {
             let why = "comparing one of its patterns with a channel takes too long; use a shorter pattern";

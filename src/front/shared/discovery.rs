@@ -8,7 +8,7 @@
 //! So a node that Sentinel clients have asked reports the other nodes that it names, its *stand-ins*, and
 //! those then call themselves masters too. A cluster without Sentinel clients has no stand-ins.
 
-use super::hub::{Message, Topic};
+use super::announcements::{Announced, Events, NodeStates};
 use super::outages::lacks_quorum;
 use super::routes::Routes;
 use super::view::Member;
@@ -17,11 +17,8 @@ use quorate_core::base::{GROUP_ONE, Instant, NodeId, NodeSet, SharedCounter, Sor
 use std::sync::Mutex;
 use std::time::Duration;
 
-const SWITCH_MASTER: &str = "+switch-master";
 /// How long after its last answer a node reports stand-ins.
 const ASKED_FOR: Duration = Duration::from_secs(60);
-/// A master that is not the leader is announced after this time, so that an election makes clients move only once.
-const ANNOUNCE_AFTER: Duration = Duration::from_secs(1);
 /// A node that cannot serve for this long closes its connections.
 const DISCONNECT_AFTER: Duration = Duration::from_secs(3);
 
@@ -35,11 +32,6 @@ pub(crate) fn services(routes: &Routes) -> SortedMap<String, &Class> {
         }
     }
     services
-}
-
-/// Whether Sentinel clients subscribe to this channel. They connect to whatever address arrives on it, so only the node publishes there.
-pub(crate) fn is_event_channel(name: &[u8]) -> bool {
-    [SWITCH_MASTER, "+replica-reconf-done", "+slave-reconf-done"].iter().any(|it| it.as_bytes() == name)
 }
 
 /// What a node tells the others about its client port.
@@ -83,6 +75,8 @@ impl Report {
 pub struct Nodes<'a> {
     /// This node. It is not among the members if it is a witness.
     pub me: NodeId,
+    /// The cluster's id.
+    pub cluster: u128,
     /// In ascending order of id.
     pub members: &'a [Member],
     /// The nodes to which this node has no link.
@@ -152,6 +146,13 @@ impl State {
         }
     }
 
+    fn node_states(&self, nodes: &Nodes) -> NodeStates {
+        let members = NodeSet::from_iter(nodes.members.iter().map(|member| member.node));
+        let unready = members.iter().filter(|node| !self.is_ready(nodes, *node)).collect();
+        let unreachable = members.iter().filter(|node| !nodes.is_reachable(*node)).collect();
+        NodeStates { members, unready, unreachable, has_master: true }
+    }
+
     /// Chooses among the ready nodes. It prefers, in this order: the class's leader, a node that is not
     /// avoided, one with a replica, and the default class's leader. `None` if this node is cut off or
     /// removed.
@@ -217,13 +218,6 @@ impl Discovery {
     }
 }
 
-/// The master that was last announced for a service.
-struct Announced {
-    master: Member,
-    /// Since when the master has differed from the announced one.
-    outdated_since: Option<Instant>,
-}
-
 /// Follows the masters of all classes, and announces their changes.
 #[derive(Default)]
 pub struct MasterWatch {
@@ -256,12 +250,21 @@ impl MasterWatch {
         state.reports = reports;
         self.announced.retain(|name, _| services.contains_key(name));
         let mut messages = Vec::new();
+        let all = state.node_states(nodes);
         for (name, class) in services {
-            let Some(master) = state.master(nodes, class) else { continue };
+            let (master, mut events) =
+                (state.master(nodes, class), Events { service: &name, nodes, messages: &mut messages });
+            // Without a master, `SENTINEL` shows all replicas as down too.
+            let states =
+                master.map_or(NodeStates { unready: all.members, has_master: false, ..all }, |_| all);
+            self.announced.get_mut(&name).into_iter().for_each(|it| it.follow_nodes(states, &mut events));
+            let Some(master) = master else { continue };
             if own.is_asked && !nodes.leads_group_one(master.node) {
                 own.stand_ins.insert(master.node);
             }
-            messages.extend(self.follow(now, name, master, nodes.leader(class) == Some(master.node)));
+            let announced =
+                self.announced.entry(name.clone()).or_insert_with(|| Announced::new(master, states));
+            announced.follow_master(now, master, nodes.leader(class) == Some(master.node), &mut events);
         }
         let is_stand_in = state.reports.values().chain([&own]).any(|it| it.stand_ins.contains(nodes.me));
         front_ends.discovery().is_stand_in.set(is_stand_in.into());
@@ -272,23 +275,6 @@ impl MasterWatch {
         front_ends.hub().deliver(&messages);
         self.disconnect_if(is_failing, now, nodes.routes);
         Report { is_master: is_stand_in || nodes.leads_group_one(nodes.me), ..own }
-    }
-
-    /// The announcement of a service's master, if one is due.
-    fn follow(&mut self, now: Instant, name: String, master: &Member, is_leader: bool) -> Option<Message> {
-        let new = || Announced { master: master.clone(), outdated_since: None };
-        let announced = self.announced.entry(name.clone()).or_insert_with(new);
-        if announced.master == *master {
-            announced.outdated_since = None;
-            return None;
-        }
-        if !is_leader && now < announced.outdated_since.get_or_insert(now).after(ANNOUNCE_AFTER) {
-            return None;
-        }
-        let old = std::mem::replace(announced, new()).master;
-        let payload = format!("{name} {} {} {} {}", old.host, old.port, master.host, master.port);
-        let (channel, payload) = (SWITCH_MASTER.into(), Some(payload.into()));
-        Some(Message { topic: Topic::Channel, channel, payload, group: GROUP_ONE })
     }
 
     /// Closes all client connections once this node has been failing for `DISCONNECT_AFTER`, because most

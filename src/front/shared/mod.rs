@@ -1,5 +1,6 @@
 //! What the front ends of a node's shards share with each other and with the node.
 
+pub(crate) mod announcements;
 pub mod caller;
 pub(crate) mod census;
 mod cursors;

@@ -96,6 +96,13 @@ const SILENT_MAX: Duration = Duration::from_secs(3);
 /// The Redis version that the node reports. Clients may expect its commands and replies.
 pub const REDIS_VERSION: &str = "7.4.0";
 
+/// The name of a node in Redis's cluster and Sentinel commands: 40 hexadecimal digits.
+pub(crate) fn name_of(cluster: u128, node: NodeId) -> String {
+    let mut named = cluster.to_le_bytes().to_vec();
+    named.push(node.0);
+    to_hex(&Digest::of(&named).0[..20])
+}
+
 impl Member {
     /// The node that clients reach at `address`: `host:port`, or the path of a Unix socket.
     pub fn at(node: NodeId, address: &str) -> Member {
@@ -156,11 +163,8 @@ impl View {
             _ => 0,
         }
     }
-    /// The name of a node in Redis's cluster commands: 40 hexadecimal digits.
     pub(crate) fn name_of(&self, node: NodeId) -> String {
-        let mut named = self.cluster.to_le_bytes().to_vec();
-        named.push(node.0);
-        to_hex(&Digest::of(&named).0[..20])
+        name_of(self.cluster, node)
     }
     /// The id of this incarnation of this node: 40 hexadecimal digits.
     pub(crate) fn run_name(&self) -> String {

@@ -36,7 +36,8 @@ impl Sentinel {
         let front_end = &mut self.node.front_end;
         front_end.driver.now = front_end.driver.now.after(Duration::from_secs(seconds));
         let (unlinked, routes) = (NodeSet(front_end.view.facts.unlinked.get()), self.node.routes.latest());
-        let nodes = Nodes { me: NodeId(1), members: &front_end.view.members, unlinked, routes: &routes };
+        let (cluster, members) = (front_end.view.cluster, &front_end.view.members);
+        let nodes = Nodes { me: NodeId(1), cluster, members, unlinked, routes: &routes };
         let reports = [NodeId(2), NodeId(3)].into_iter().zip(self.reports).collect();
         let report = self.watch.step(front_end.driver.now, &nodes, self.health, reports);
         self.node.settle();
@@ -155,7 +156,7 @@ fn a_new_master_is_announced_once_and_clients_cannot_forge_that() {
     use quorate_core::base::GroupId;
     let mut sentinel = Sentinel::new(ProtocolKind::Raft);
     let [listener, pattern, everything] =
-        ["SUBSCRIBE +switch-master", "PSUBSCRIBE +*", "PSUBSCRIBE *"].map(|it| sentinel.open(it).0);
+        ["SUBSCRIBE +switch-master", "PSUBSCRIBE +sw*", "PSUBSCRIBE *"].map(|it| sentinel.open(it).0);
     sentinel.node.view(1).leader.set(0);
     sentinel.pass(0);
     sentinel.node.view(1).leader.set(3);
@@ -163,7 +164,7 @@ fn a_new_master_is_announced_once_and_clients_cannot_forge_that() {
     sentinel.pass(5);
     let message = "$14 +switch-master $35 default 10.0.0.1 7002 10.0.0.1 7003";
     assert_eq!(sentinel.node.replies(listener), format!("*3 $7 message {message}"));
-    assert_eq!(sentinel.node.replies(pattern), format!("*4 $8 pmessage $2 +* {message}"));
+    assert_eq!(sentinel.node.replies(pattern), format!("*4 $8 pmessage $4 +sw* {message}"));
     assert_eq!(sentinel.node.replies(everything), "");
 
     let (hub, mut events) = (sentinel.node.front_end.take.hub(), events::Events::default());
@@ -172,6 +173,44 @@ fn a_new_master_is_announced_once_and_clients_cannot_forge_that() {
     let source = crate::Source { group: GroupId(1), slot: Slot(1), timestamp: Stamp(1), needs_relay: false };
     hub.forward(&events, source, |_| false);
     assert_eq!(sentinel.node.replies(listener), "");
+}
+
+#[test]
+fn the_patterns_of_node_redis_hear_of_nodes_that_fail_and_return() {
+    let mut sentinel = Sentinel::new(ProtocolKind::Raft);
+    let listener = sentinel.open("PSUBSCRIBE switch-master [-+]sdown +slave +sentinel [-+]odown").0;
+    let id = sentinel.node.front_end.view.name_of(NodeId(2));
+    // The events of the default class, with short names for the nodes.
+    let events = |sentinel: &mut Sentinel| {
+        sentinel.pass(0);
+        let replies = sentinel.node.replies(listener).replace(&id, "ID2").replace("10.0.0.1:700", "@");
+        let replies = replies.replace("10.0.0.1 700", "#");
+        let own = replies.split("*4 $8 pmessage ").filter(|it| it.contains("default"));
+        let words =
+            |it: &str| Vec::from_iter(it.split_whitespace().filter(|it| !it.starts_with('$')))[1..].join(" ");
+        Vec::from_iter(own.map(words))
+    };
+    sentinel.node.front_end.view.facts.unlinked.set(0b100);
+    assert_eq!(events(&mut sentinel), ["+sdown master default #2", "+sdown sentinel ID2 #2 @ default #2"]);
+    sentinel.node.view(1).leader.set(3);
+    assert_eq!(events(&mut sentinel), ["+slave slave @1 #1 @ default #3", "+slave slave @2 #2 @ default #3"]);
+    sentinel.node.front_end.view.facts.unlinked.set(0);
+    assert_eq!(
+        events(&mut sentinel),
+        ["-sdown slave @2 #2 @ default #3", "-sdown sentinel ID2 #2 @ default #3"]
+    );
+    assert_eq!(events(&mut sentinel), [""; 0]);
+
+    let second = sentinel.node.front_end.view.members.remove(1);
+    assert_eq!(events(&mut sentinel), [""; 0]);
+    sentinel.node.front_end.view.members.insert(1, second);
+    assert_eq!(
+        events(&mut sentinel),
+        ["+slave slave @2 #2 @ default #3", "+sentinel sentinel ID2 #2 @ default #3"]
+    );
+
+    sentinel.cut_off();
+    assert_eq!(events(&mut sentinel).last().unwrap(), "+odown master default #3");
 }
 
 /// Each row says whether node 2 reports Sentinel clients, whether node 1 has been removed, and whether each

@@ -5,7 +5,7 @@
 use crate::options::Passwordless;
 use crate::session::local::client;
 use crate::session::{CommandCounts, Session, SessionContext, Stop};
-use crate::shared::discovery::is_event_channel;
+use crate::shared::announcements::is_event_subscription;
 use crate::shared::hub::Topic;
 use crate::shared::quota::{Lease, Meter};
 use crate::shared::users::log::Event;
@@ -232,7 +232,7 @@ impl Session {
         let has_lost = |topic, user: &User| {
             let names = context.subscribers.names(self.conn_id, topic);
             let budget = Budget::default();
-            let mut names = names.iter().filter(|name| topic != Topic::Channel || !is_event_channel(name));
+            let mut names = names.iter().filter(|name| !is_event_subscription(topic, name));
             !names.all(|name| user.may_subscribe(name, topic == Topic::Pattern, &budget))
         };
         if let Some(account) = account.as_ref().filter(|account| self.is_subscriber && account.is_restricted)

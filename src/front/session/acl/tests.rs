@@ -166,6 +166,8 @@ fn discovery_needs_a_login_and_no_permission() {
     assert!(client.ask("AUTH app x\r\nSENTINEL HELP").starts_with("+OK\r\n*"));
     assert!(client.ask("SUBSCRIBE +switch-master news").starts_with("-NOPERM"));
     assert!(client.ask("SUBSCRIBE +switch-master +replica-reconf-done").starts_with("*3"));
+    assert!(client.ask("PSUBSCRIBE [-+]sdown +*").starts_with("-NOPERM"));
+    assert!(client.ask("PSUBSCRIBE switch-master [-+]sdown +slave").starts_with("*3"));
     publish(&client, 2, "app", "on nopass +set");
     client.ask("PING");
     assert!(!client.session.input.is_closing);

@@ -8,7 +8,7 @@ use crate::replies::receivers::Receivers;
 use crate::session::groups::Handle;
 use crate::session::subscribers::SUBSCRIBED_BYTES_MAX;
 use crate::session::{CommandCounts, Session, SessionContext, Taken, wrong_number};
-use crate::shared::discovery::is_event_channel;
+use crate::shared::announcements::is_event_subscription;
 use crate::shared::hub::Topic;
 use bytes::Bytes;
 use quorate_core::base::SortedSet;
@@ -138,7 +138,7 @@ pub(crate) fn answer(what: Local, session: &mut Session, context: &mut SessionCo
     if adds && !hub.0.is_connected() {
         return session.error(context, NO_STORE);
     }
-    if adds && context.is_witness() && !(topic == Topic::Channel && args.from(1).all(is_event_channel)) {
+    if adds && context.is_witness() && !args.from(1).all(|name| is_event_subscription(topic, name)) {
         return session.reply(context, |out| out.raw(failure_text(Failure::Witness).as_bytes()));
     }
     if adds && !context.subscribers.has_space(args.from(1)) {

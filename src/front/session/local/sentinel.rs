@@ -4,7 +4,9 @@
 use super::{client, other_subcommand};
 use crate::arguments::Args;
 use crate::session::{Session, SessionContext, Stop, wrong_number};
-use crate::shared::discovery::{Nodes, is_event_channel, services};
+use crate::shared::announcements::is_event_subscription;
+use crate::shared::discovery::{Nodes, services};
+use crate::shared::hub::Topic;
 use crate::shared::routes::Routes;
 use crate::shared::view::Member;
 use quorate_catalog::Class;
@@ -20,7 +22,8 @@ const WAIT_MAX: Duration = Duration::from_millis(1500);
 /// Whether the command is part of discovery, which every user may run. `args` follow its name.
 pub(crate) fn is_discovery<'a>(command: &Command, mut args: impl Iterator<Item = &'a [u8]>) -> bool {
     match command.kind {
-        Kind::Local(Local::Subscribe) => args.all(is_event_channel),
+        Kind::Local(Local::Subscribe) => args.all(|name| is_event_subscription(Topic::Channel, name)),
+        Kind::Local(Local::Psubscribe) => args.all(|name| is_event_subscription(Topic::Pattern, name)),
         kind => kind == Kind::Local(Local::Sentinel),
     }
 }
@@ -94,7 +97,8 @@ impl<'a> Sentinel<'a> {
         let unlinked = NodeSet(view.facts.unlinked.get());
         let identity = context.directory.get(session.conn_id as usize).and_then(Option::as_ref);
         let local = Member::at(view.node, identity.map_or("", |identity| &identity.local));
-        Sentinel { context, nodes: Nodes { me: view.node, members: &view.members, unlinked, routes }, local }
+        let nodes = Nodes { me: view.node, cluster: view.cluster, members: &view.members, unlinked, routes };
+        Sentinel { context, nodes, local }
     }
 
     fn master(&self, class: &Class) -> Option<&'a Member> {

@@ -18,8 +18,8 @@ pub(crate) use notifications::{KEYEVENT_PREFIX, KEYSPACE_PREFIX, Notifications, 
 pub(crate) use queues::{GRACE, QueueId, Queues, Turn};
 pub(crate) use subscriptions::Counts;
 
+use super::announcements::is_event_channel;
 use super::caller::Caller;
-use super::discovery::is_event_channel;
 use bytes::Bytes;
 use quorate_core::base::{GroupId, SharedCounter, Slot, SortedSet, Stamp, lock};
 use quorate_resp::events::{Class, Event, Events, RelayHeader};

@@ -1,7 +1,7 @@
 //! The [`Hub`]'s numbers of subscribers: those of this node, and through `peers` those of the cluster.
 
 use super::{Hub, Interests, Topic};
-use crate::shared::discovery::is_event_channel;
+use crate::shared::announcements::is_event_channel;
 use bytes::Bytes;
 use quorate_core::base::{Instant, NodeId, SharedCounter, SortedMap};
 use quorate_resp::glob::Pattern;
