@@ -189,11 +189,11 @@ def test_node_redis_leaves_a_master_that_hangs(box: Sandbox) -> None:
     cluster.nodes.remove(hung)
     cluster.start_applications(["node-redis"], "default", cluster.nodes)
     cluster.check_applications("at first")
-    os.kill(hung.child.pid, signal.SIGSTOP)
+    hung.child.process.send_signal(signal.SIGSTOP)
     try:
         cluster.check_applications("while the master hangs")
     finally:
-        os.kill(hung.child.pid, signal.SIGCONT)
+        hung.child.process.send_signal(signal.SIGCONT)
 
 
 def test_an_outage_and_a_restart_end_no_subscriber_of_a_single_node(box: Sandbox) -> None:
