@@ -219,7 +219,7 @@ impl Resizer<'_> {
             upload.await_complete(group).await?;
         }
         if new.protocol.capabilities().is_eventual() && self.catalog.sections.backup.is_some() {
-            await_checkpoints(self.driver, &new.name).await;
+            await_checkpoints(self.driver, &new.name).await?;
         }
         Ok(())
     }
@@ -228,9 +228,8 @@ impl Resizer<'_> {
 /// Waits until the continuous backup has checkpoints of the filled groups.
 ///
 /// A continuous backup stores an eventual class only as checkpoints. Without new ones, a restore to a time
-/// after the switch would use checkpoints of half-filled groups. An unreachable destination causes only a
-/// warning, because it must not prevent the restore.
-async fn await_checkpoints(driver: &Driver, class: &str) {
+/// after the switch would use checkpoints of half-filled groups, and could not tell that they are.
+async fn await_checkpoints(driver: &Driver, class: &str) -> Result<(), Failure> {
     driver.progress("waiting until the continuous backup has the new groups");
     let mut needed_ms = None;
     let has_groups = async || {
@@ -242,10 +241,12 @@ async fn await_checkpoints(driver: &Driver, class: &str) {
         let mut times = all.iter().flat_map(|status| &status.class_times).filter(|it| it.class == class);
         needed_ms.is_some() && times.any(|it| needed_ms < it.restorable_ms)
     };
-    if !env::wait_until(driver.wait, SHOW_EVERY, has_groups).await {
-        let cure = "run `quorate ctl backup checkpoint` once its destination works";
-        driver.progress(&format!("warning: the continuous backup lacks the new groups; {cure}"));
+    if env::wait_until(driver.wait, SHOW_EVERY, has_groups).await {
+        return Ok(());
     }
+    let cure =
+        "raise --wait, repair its destination or run `quorate ctl backup stop --now`, and repeat the command";
+    Err(Failure::new(Kind::Unhealthy, format!("the continuous backup has not saved the new groups; {cure}")))
 }
 
 /// Returns the class to restore. Fails if it has changed since the backup was checked against it.

@@ -2,7 +2,7 @@
 //! stopped. Key counts include `PROBE`, the key that the harness itself writes.
 
 use super::super::harness::{Cluster, Reply};
-use super::{PROBE, await_shipped, json, moment};
+use super::{PROBE, await_shipped, json, moment, refused};
 use quorate_control::backup::show_time;
 use quorate_runtime::io::scratch::Scratch;
 
@@ -47,6 +47,29 @@ fn a_stop_of_the_backup_or_of_all_nodes_ships_the_last_writes_of_every_class() {
     );
     let resumed = cluster.ctl_ok("backup start --alert-after 5m");
     assert_eq!(resumed["plan"]["retention_ms"], 2160 * 3_600_000_u64);
+}
+
+#[test]
+fn an_eventual_class_is_replaced_only_if_the_running_backup_has_its_new_keys() {
+    let scratch = Scratch::new("continuous-replace");
+    let classes = ["--group", "seen:eventual:seen:"];
+    let (here, cluster) = (scratch.path(), Cluster::init_flags("continuous-replace", 3, &classes).serving());
+    assert_eq!(cluster.served(1, "SET seen:k old"), Reply::ok());
+    cluster.ctl_ok(format!("backup --to {}", here.join("file").display()));
+    assert_eq!(cluster.served(1, "SET seen:k new"), Reply::ok());
+    cluster.ctl_ok(format!("backup start --to {}", here.join("b").display()));
+    await_shipped(&cluster);
+    std::fs::rename(here.join("b"), here.join("unmounted")).unwrap();
+
+    let config = cluster.config_path(1).display().to_string();
+    let replace = format!("restore-class --from file --class seen --replace --yes --config {config}");
+    let expected = "seen is as it was: the continuous backup has not saved the new groups";
+    refused(here, &format!("{replace} --wait 10s"), 5, expected);
+    assert_eq!(cluster.served(1, "GET seen:k"), Reply::bulk("new"));
+
+    cluster.ctl("backup stop --now");
+    json(here, &replace);
+    assert_eq!(cluster.served(1, "GET seen:k"), Reply::bulk("old"));
 }
 
 #[test]
