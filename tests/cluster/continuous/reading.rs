@@ -162,6 +162,30 @@ fn a_command_is_found_in_every_form_in_which_it_runs() {
 }
 
 #[test]
+fn the_loss_of_the_newest_checkpoint_of_an_eventual_class_is_reported() {
+    let scratch = Scratch::new("eventual-loss");
+    let classes = ["--group", "seen:eventual:seen:"];
+    let (here, mut cluster) = (scratch.path(), Cluster::init_flags("eventual-loss", 1, &classes).serving());
+    cluster.ctl_ok(format!("backup start --to {}", here.join("b").display()));
+    for key in ["seen:1", "seen:2"] {
+        assert_eq!(cluster.served(1, ["SET", key, "1"]), Reply::ok());
+        cluster.ctl_ok("backup checkpoint");
+        await_shipped(&cluster);
+    }
+    let until = await_shipped(&cluster)["restorable_ms"].as_u64().unwrap();
+    cluster.kill_all();
+    let whole = json(here, "restore --from b --dir whole")["keys"].as_u64().unwrap();
+
+    let is_eventual = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().starts_with("2-");
+    let newest = files(&here.join("b/checkpoints")).into_iter().filter(is_eventual).max().unwrap();
+    std::fs::remove_file(newest).unwrap();
+    refused(here, "inspect backup b", 7, "a checkpoint of the eventual group 2 is missing");
+    refused(here, "restore --from b --dir refused", 7, "lacks the checkpoint of the eventual class seen");
+    let until = quorate_control::backup::show_time(until);
+    assert_eq!(json(here, &format!("restore --from b --dir earlier --until {until}"))["keys"], whole - 1);
+}
+
+#[test]
 fn every_kind_of_restore_names_what_a_partial_file_lacks() {
     let (scratch, fixture) =
         (Scratch::new("partial-file"), concat!(env!("CARGO_MANIFEST_DIR"), "/src/cli/backup/backup-2"));

@@ -62,6 +62,10 @@ pub struct Row {
     pub is_dropped: bool,
     /// The group is eventually consistent, so only its checkpoints are shipped.
     pub is_eventual: bool,
+    /// When the newest checkpoint of an eventual group was taken, so that its loss can be seen. `None` while
+    /// a restore is filling the group, whose checkpoints then lack keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checkpoint_ms: Option<u64>,
 }
 
 /// A complete checkpoint.

@@ -23,6 +23,8 @@ struct Group {
     rows: BTreeMap<(u64, u64), (Row, usize)>,
     dropped_ms: Option<u64>,
     is_eventual: bool,
+    /// The times of the checkpoints that the rows of an eventual group name.
+    named: BTreeSet<u64>,
 }
 
 #[derive(Default)]
@@ -106,6 +108,7 @@ impl Timeline {
             let known = group.rows.entry((row.first, row.last)).or_insert((*row, object));
             known.0.through_ms = known.0.through_ms.max(row.through_ms);
             group.is_eventual |= row.is_eventual;
+            group.named.extend(row.checkpoint_ms);
             group.dropped_ms =
                 group.dropped_ms.into_iter().chain(row.is_dropped.then_some(row.through_ms)).min();
         }
@@ -119,6 +122,19 @@ impl Timeline {
     /// The newest checkpoint without an entry after `until`.
     pub fn checkpoint(&self, id: u32, until: u64) -> Option<Checkpoint> {
         self.0.get(&id)?.checkpoints.iter().rfind(|it| it.timestamp_ms <= until).copied()
+    }
+
+    /// The time of a missing or unusable checkpoint that would bring an eventual group closer to `until`.
+    pub fn lost_checkpoint(&self, id: u32, until: u64) -> Option<u64> {
+        let (group, chosen_ms) = (self.0.get(&id)?, self.checkpoint(id, until).map_or(0, |it| it.taken_ms));
+        let is_lost =
+            |time: &u64| chosen_ms < *time && group.checkpoints.iter().all(|it| it.taken_ms != *time);
+        group.named.range(..=until).copied().find(is_lost)
+    }
+
+    /// Whether the rows show that an eventual group had a whole state before the checkpoint of this time.
+    pub fn was_whole_before(&self, id: u32, taken_ms: u64) -> bool {
+        self.0.get(&id).and_then(|group| group.named.first()).is_some_and(|first| *first < taken_ms)
     }
 
     /// The route to a group's state at `until`, or else the one that comes closest. The groups' clocks
@@ -161,11 +177,13 @@ impl Timeline {
         }
     }
 
-    /// The eventual groups without a checkpoint. They have no log that could stand in for one.
-    pub fn empty_eventual(&self) -> impl Iterator<Item = u32> {
-        let is_empty =
-            |group: &Group| group.is_eventual && group.dropped_ms.is_none() && group.checkpoints.is_empty();
-        self.0.iter().filter(move |(_, group)| is_empty(group)).map(|(id, _)| *id)
+    /// The eventual groups that lack their newest checkpoint. They have no log that could stand in for it.
+    pub fn incomplete_eventual(&self) -> impl Iterator<Item = u32> {
+        let live = self.0.iter().filter(|(_, group)| group.is_eventual && group.dropped_ms.is_none());
+        live.filter(|(id, group)| {
+            group.checkpoints.is_empty() || self.lost_checkpoint(**id, u64::MAX).is_some()
+        })
+        .map(|(id, _)| *id)
     }
 
     /// Why a restore of the newest moment would lack writes that the backup shows to exist.
@@ -239,6 +257,25 @@ mod tests {
         }
         assert!(shortfalls(&[], &[[1, 11, 20, 3]])[0].1.contains("a checkpoint of group 1 is missing"));
         assert_eq!(shortfalls(&[], &[[1, 1, 20, 3]]), []);
+    }
+
+    #[test]
+    fn the_rows_of_an_eventual_group_show_which_checkpoints_are_lost() {
+        let checkpoint =
+            |taken_ms| Checkpoint { group: 1, taken_ms, timestamp_ms: taken_ms, ..Checkpoint::default() };
+        // The group was still being filled at 10.
+        let mut timeline = Timeline::new(&[10, 30].map(checkpoint), &BTreeMap::new());
+        let row = |checkpoint_ms| Row { group: 1, is_eventual: true, checkpoint_ms, ..Row::default() };
+        timeline.add(0, &[None, Some(20), Some(30)].map(row));
+        assert_eq!(
+            [19, 20, 29, 30].map(|until| timeline.lost_checkpoint(1, until)),
+            [None, Some(20), Some(20), None]
+        );
+        assert!(!timeline.was_whole_before(1, 20));
+        assert_eq!(timeline.incomplete_eventual().count(), 0);
+        timeline.add(1, &[row(Some(40))]);
+        assert!(timeline.was_whole_before(1, 40));
+        assert_eq!(Vec::from_iter(timeline.incomplete_eventual()), [1]);
     }
 
     #[test]

@@ -143,6 +143,7 @@ impl Ledger {
         let known_ms = Some(group.progress.through_ms).filter(|time| *time < FOREVER_MS && slot <= last);
         let through_ms =
             written.chain(known_ms).chain(is_complete.then_some(idle_ms)).chain(dropped_ms).max();
+        let checkpoint_ms = group.progress.checkpoint_ms;
         let row = Row {
             group: id,
             first,
@@ -152,6 +153,8 @@ impl Ledger {
             bytes: runs.iter().map(|run| run.bytes).sum::<usize>() as u32,
             is_dropped: dropped_ms.is_some(),
             is_eventual,
+            checkpoint_ms: (is_eventual && group.facts.is_owner && 0 < checkpoint_ms)
+                .then_some(checkpoint_ms),
         };
         (row, runs)
     }
