@@ -181,7 +181,7 @@ fn the_loss_of_the_newest_checkpoint_of_an_eventual_class_is_reported() {
     std::fs::remove_file(newest).unwrap();
     refused(here, "inspect backup b", 7, "a checkpoint of the eventual group 2 is missing");
     refused(here, "restore --from b --dir refused", 7, "lacks the checkpoint of the eventual class seen");
-    let until = quorate_control::backup::show_time(until);
+    let until = show_time(until);
     assert_eq!(json(here, &format!("restore --from b --dir earlier --until {until}"))["keys"], whole - 1);
 }
 
