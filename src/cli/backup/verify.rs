@@ -99,7 +99,7 @@ fn continuous_text(args: &VerifyArgs, verified: &Verified) -> String {
         .as_ref()
         .map(|name| format!("\n{}", table(&[name, "group", "key"], found.iter().rev().map(row))));
     let gaps = gaps.iter().map(|gap| gap.map(show_time)).map(|[from, to]| {
-        format!("the log between {from} and {to} is missing, because it was not shipped or was lost")
+        format!("the times between {from} and {to} cannot be restored, because objects were not shipped or were lost")
     });
     format!(
         "{}: {}{}, {}, {} of cluster {cluster}\n\n{spans}{}{}",

@@ -370,30 +370,16 @@ impl<'a> Replay<'a> {
         self.refusal(&what, &losses, &choices)
     }
 
-    /// Fails if an eventual group has lost its checkpoint for `until`, and an earlier one may not stand in.
-    /// That needs an explicit time, and a checkpoint from after a restore had filled the group.
-    fn check_fallback(&mut self, group: &Group) -> Result<(), Failure> {
-        let (id, is_explicit) = (group.id.0, self.wanted.until_ms.is_some());
-        while !self.wanted.accepts_gaps
-            && let Some(lost_ms) = self.timeline.lost_checkpoint(id, self.until)
-            && !(is_explicit && self.timeline.was_whole_before(id, lost_ms))
-        {
-            if !is_explicit || !self.widen()? {
-                let (name, time) = (&group.class.name, show_time(lost_ms));
-                let what =
-                    format!("the backup lacks the checkpoint of the eventual class {name} from {time}");
-                return Err(self.refusal(&what, &[], "pass --until with an earlier time, or "));
-            }
-        }
-        Ok(())
-    }
-
-    /// Finds a group's route to `until`, reading more headers as needed. Fails if the route ends earlier,
-    /// unless gaps are accepted or the class is eventually consistent.
+    /// Finds a group's route to `until`, reading more headers as needed. Fails if the route ends earlier, or
+    /// if an eventual group has lost its checkpoint for that time, unless gaps are accepted.
     fn find_route(&mut self, group: &Group) -> Result<Route, Failure> {
         let (id, name) = (group.id.0, &group.class.name);
         let found = if group.class.protocol.capabilities().is_eventual() {
-            self.check_fallback(group)?;
+            if !self.wanted.accepts_gaps && self.timeline.has_lost_checkpoint(id, self.until) {
+                // The times to suggest may lie far away.
+                while self.widen()? {}
+                return Err(self.uncovered(group));
+            }
             let checkpoint = self.timeline.checkpoint(id, self.until);
             checkpoint.map(|it| Route { checkpoint, rows: Vec::new(), through_ms: it.taken_ms })
         } else {

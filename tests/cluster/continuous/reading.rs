@@ -72,7 +72,7 @@ fn missing_damaged_and_unreachable_objects_are_told_apart_and_no_part_passes_for
         corrupt(&second);
         assert_eq!(restored("").0, 3, "the checkpoint has all");
         let said = quorate_in(here, "inspect backup b").printed().1;
-        assert!(!said.contains("intact") && said.contains("Warning: the log between"), "{said}");
+        assert!(!said.contains("intact") && said.contains("Warning: the times between"), "{said}");
         std::fs::remove_file(checkpoint).unwrap();
         refused(here, "inspect backup b", 7, state);
         refused(here, &restore, 7, cause);
@@ -162,27 +162,36 @@ fn a_command_is_found_in_every_form_in_which_it_runs() {
 }
 
 #[test]
-fn the_loss_of_the_newest_checkpoint_of_an_eventual_class_is_reported() {
+fn the_loss_of_a_checkpoint_of_an_eventual_class_is_reported() {
     let scratch = Scratch::new("eventual-loss");
     let classes = ["--group", "seen:eventual:seen:"];
     let (here, mut cluster) = (scratch.path(), Cluster::init_flags("eventual-loss", 1, &classes).serving());
     cluster.ctl_ok(format!("backup start --to {}", here.join("b").display()));
-    for key in ["seen:1", "seen:2"] {
+    let save = |cluster: &Cluster, key: &str| {
         assert_eq!(cluster.served(1, ["SET", key, "1"]), Reply::ok());
         cluster.ctl_ok("backup checkpoint");
-        await_shipped(&cluster);
-    }
-    let until = await_shipped(&cluster)["restorable_ms"].as_u64().unwrap();
+        await_shipped(cluster);
+        show_time(await_shipped(cluster)["restorable_ms"].as_u64().unwrap())
+    };
+    let (before, within) = (save(&cluster, "seen:1"), save(&cluster, "seen:2"));
     cluster.kill_all();
     let whole = json(here, "restore --from b --dir whole")["keys"].as_u64().unwrap();
 
     let is_eventual = |path: &PathBuf| path.file_name().unwrap().to_string_lossy().starts_with("2-");
     let newest = files(&here.join("b/checkpoints")).into_iter().filter(is_eventual).max().unwrap();
     std::fs::remove_file(newest).unwrap();
-    refused(here, "inspect backup b", 7, "a checkpoint of the eventual group 2 is missing");
-    refused(here, "restore --from b --dir refused", 7, "lacks the checkpoint of the eventual class seen");
-    let until = show_time(until);
-    assert_eq!(json(here, &format!("restore --from b --dir earlier --until {until}"))["keys"], whole - 1);
+    let missing = "the newest checkpoint of the eventual group 2 is missing";
+    refused(here, "inspect backup b", 7, missing);
+    refused(here, "restore --from b --dir refused", 7, missing);
+    assert_eq!(json(here, "restore --from b --dir accepted --accept-gaps")["keys"], whole - 1);
+
+    let cluster = cluster.serving();
+    save(&cluster, "seen:3");
+    assert_eq!(await_shipped(&cluster)["gaps"].as_array().unwrap().len(), 1);
+    assert_eq!(json(here, "inspect backup b")["gaps"].as_array().unwrap().len(), 1);
+    refused(here, &format!("restore --from b --dir refused --until {within}"), 7, "lacks the class seen");
+    assert_eq!(json(here, &format!("restore --from b --dir before --until {before}"))["keys"], whole - 1);
+    assert_eq!(json(here, "restore --from b --dir after")["keys"], whole + 1);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! [`DestinationClient`]: one worker's access to the destination of the continuous backup. Before it uses the destination, it checks the *marker object*, which names the cluster that the destination belongs to.
 
-use super::objects::{Recipients, Row};
+use super::objects::{self, Recipients, Row};
 use super::shipping::{Job, Shipping, Worker};
 use super::{Destination, Failure, Kind, Plan, failure};
 use quorate_core::base::lock;
@@ -93,6 +93,14 @@ impl DestinationClient {
         call: impl FnOnce(&Destination) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         self.with(|connection| call(&connection.destination)).await
+    }
+
+    /// The rows in the header of a log object. A missing or damaged object has none.
+    pub async fn rows_of(&mut self, name: &str) -> Result<Vec<Row>, Failure> {
+        match self.request(|destination| objects::read_header(destination, name)).await {
+            Err(why) if objects::is_unusable(&why) => Ok(Vec::new()),
+            header => Ok(header?.rows),
+        }
     }
 
     /// Encodes an object, encrypts it if the plan has keys, and uploads it.

@@ -2,7 +2,8 @@
 //!
 //! Requests to a bucket cost money, so it reads only names. Each node checks the marker object that names the
 //! cluster, its own description, and the checkpoints of the groups that it ships. The node that ships group 1
-//! also counts the log objects, and reads headers only around a loss. The same listings serve retention. The
+//! also counts the log objects, and reads headers only around a loss and before each checkpoint of an
+//! eventually consistent group. The same listings serve retention. The
 //! pause after a listing grows with its length.
 //!
 //! A log object's header has one *row* per group, with the slots that it holds. A *stretch* is a run of log
@@ -10,11 +11,12 @@
 //! it.
 
 use super::client::DestinationClient;
+use super::eventual::{NEIGHBOURS_MS, SequenceCheck};
 use super::inventory::{Inventory, Key, key_of};
 use super::ledger::{Ledger, Progress, Stretch, TAKEOVER_MS};
 use super::objects::{self, Checkpoint, NODES, PARTS, Row, numbers};
 use super::shipping::Shipping;
-use super::{Failure, Kind, retention};
+use super::{Failure, retention};
 use quorate_core::base::{Arrange, GROUP_ONE, SortedMap, SortedSet, lock};
 use quorate_replica::status::audit::now_ms;
 use quorate_runtime::io::driver::Doorbell;
@@ -29,8 +31,6 @@ const PAUSE_MS_PER_NAME: u64 = 2;
 const FRESH_MS: u64 = 1000;
 const RETRY_MS: u64 = 2000;
 const MARKER_PERIOD_MS: u64 = 24 * 3600 * 1000;
-/// While any node ships, every group has a row in some log object within this time.
-const NEIGHBOURS_MS: u64 = 4 * TAKEOVER_MS;
 
 /// The ledger's progress of each group, and whether this node ships the group.
 type Records = SortedMap<u32, (Progress, bool)>;
@@ -51,6 +51,7 @@ pub(super) struct Comparer {
     known: SortedSet<Key>,
     /// The number of missing objects of each `Stretch` whose loss has been examined.
     examined: SortedMap<(u64, u8), u64>,
+    sequences: SequenceCheck,
 }
 
 impl Comparer {
@@ -143,6 +144,7 @@ impl Comparer {
             |names: usize| now + (least_ms + PAUSE_MS_PER_NAME * names as u64).min(retention_ms / 8);
         if with_log {
             self.compare_log(client, &log, &stretches, &records).await?;
+            self.sequences.run(client, &log, &self.intact).await?;
             let outcome = self.maintain(client, (&inventory, &log), retention_ms).await;
             shipping.failures.add(outcome.is_err().into());
             *lock(&shipping.retention_error) = outcome.err().map(|why| why.message);
@@ -227,11 +229,7 @@ impl Comparer {
         for loss in losses {
             let mut rows = SortedMap::<u32, Vec<(u64, Row)>>::new();
             for (time, name) in &log[loss.objects.clone()] {
-                let found = match client.request(|destination| objects::read_header(destination, name)).await
-                {
-                    Err(why) if matches!(why.kind, Kind::CheckFailed | Kind::Missing) => Vec::new(),
-                    header => header?.rows,
-                };
+                let found = client.rows_of(name).await?;
                 found.into_iter().for_each(|row| add_row(rows.entry(row.group).or_default(), *time, row));
             }
             records.keys().for_each(|id| _ = rows.entry(*id).or_default());

@@ -16,6 +16,7 @@ mod compare;
 pub(crate) mod cut;
 mod deduplication;
 mod destination;
+mod eventual;
 mod inventory;
 mod ledger;
 pub(crate) mod objects;

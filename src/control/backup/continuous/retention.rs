@@ -4,7 +4,7 @@
 use super::client::DestinationClient;
 use super::inventory::{Inventory, key_of};
 use super::objects::{self, Checkpoint, DROPPED, PARTS, Row, numbers};
-use super::{Failure, Kind, SKEW_MS};
+use super::{Failure, SKEW_MS};
 use quorate_core::base::{GroupId, SortedMap, SortedSet};
 use quorate_replica::status::audit::now_ms;
 
@@ -58,11 +58,7 @@ pub(super) async fn clean(
         }
     }
     'objects: for (_, name) in log.iter().take_while(|(time, _)| *time < horizon) {
-        let rows = match client.request(|destination| objects::read_header(destination, name)).await {
-            Err(why) if matches!(why.kind, Kind::CheckFailed | Kind::Missing) => Vec::new(),
-            header => header?.rows,
-        };
-        for Row { group, first, last, .. } in rows {
+        for Row { group, first, last, .. } in client.rows_of(name).await? {
             if first <= last
                 && bases.get(&group).is_none_or(|base| *base < last)
                 && !is_gone(client, group).await?

@@ -71,6 +71,21 @@ impl Group {
         route
     }
 
+    /// The times at which an eventual group would return to a checkpoint that is missing or unusable, or to
+    /// a delta on one.
+    fn lost_spans(&self) -> Spans {
+        let mut spans = Spans::new();
+        let is_lost = |time: &&u64| self.checkpoints.binary_search_by_key(*time, |it| it.taken_ms).is_err();
+        for lost_ms in self.named.iter().filter(is_lost) {
+            let resumed = self.checkpoints.iter().find(|it| *lost_ms < it.root_ms);
+            let end_ms = resumed.map(|it| it.timestamp_ms).or(self.dropped_ms);
+            if end_ms.is_none_or(|end_ms| *lost_ms < end_ms) {
+                add(&mut spans, [*lost_ms, end_ms.map_or(u64::MAX, |end_ms| end_ms - 1)]);
+            }
+        }
+        spans
+    }
+
     fn spans(&self) -> Spans {
         let mut spans = Spans::new();
         for start in [None].into_iter().chain(self.checkpoints.iter().copied().map(Some)) {
@@ -91,6 +106,13 @@ fn add(spans: &mut Spans, [from, to]: [u64; 2]) {
         spans.extract_if(.., |[begin, end]| *begin <= to.saturating_add(1) && from <= end.saturating_add(1));
     let whole = touching.fold([from, to], |[from, to], [begin, end]| [from.min(begin), to.max(end)]);
     spans.insert(spans.partition_point(|span| *span < whole), whole);
+}
+
+/// The times that are in none of the spans.
+fn complement(spans: Spans) -> Spans {
+    let begins = [0].into_iter().chain(spans.iter().filter_map(|[_, to]| to.checked_add(1)));
+    let ends = spans.iter().map(|[from, _]| from.saturating_sub(1)).chain([u64::MAX]);
+    begins.zip(ends).map(|(from, to)| [from, to]).collect()
 }
 
 impl Timeline {
@@ -124,17 +146,10 @@ impl Timeline {
         self.0.get(&id)?.checkpoints.iter().rfind(|it| it.timestamp_ms <= until).copied()
     }
 
-    /// The time of a missing or unusable checkpoint that would bring an eventual group closer to `until`.
-    pub fn lost_checkpoint(&self, id: u32, until: u64) -> Option<u64> {
-        let (group, chosen_ms) = (self.0.get(&id)?, self.checkpoint(id, until).map_or(0, |it| it.taken_ms));
-        let is_lost =
-            |time: &u64| chosen_ms < *time && group.checkpoints.iter().all(|it| it.taken_ms != *time);
-        group.named.range(..=until).copied().find(is_lost)
-    }
-
-    /// Whether the rows show that an eventual group had a whole state before the checkpoint of this time.
-    pub fn was_whole_before(&self, id: u32, taken_ms: u64) -> bool {
-        self.0.get(&id).and_then(|group| group.named.first()).is_some_and(|first| *first < taken_ms)
+    /// Whether an eventual group has lost the checkpoint to which it would return at `until`.
+    pub fn has_lost_checkpoint(&self, id: u32, until: u64) -> bool {
+        let lost = self.0.get(&id).map_or_default(Group::lost_spans);
+        lost.iter().any(|[from, to]| (*from..=*to).contains(&until))
     }
 
     /// The route to a group's state at `until`, or else the one that comes closest. The groups' clocks
@@ -148,14 +163,15 @@ impl Timeline {
         Some(best).filter(|route| 0 < route.through_ms)
     }
 
-    /// The times that all groups cover. Eventual ones do not count.
+    /// The times that all groups cover. An eventual group covers all but those that need a lost checkpoint.
     pub fn spans(&self) -> Spans {
         let of_groups = self.0.values().filter(|group| !group.is_eventual).map(Group::spans);
         let both = |one: Spans, other: Spans| {
             let pairs = one.iter().flat_map(|a| other.iter().map(move |b| [a[0].max(b[0]), a[1].min(b[1])]));
             Vec::from_iter(BTreeSet::from_iter(pairs.filter(|[from, to]| from <= to)))
         };
-        of_groups.reduce(both).unwrap_or_default()
+        let of_eventual = self.0.values().map(|group| complement(group.lost_spans()));
+        of_eventual.fold(of_groups.reduce(both).unwrap_or_default(), both)
     }
 
     /// A route that includes the entry at `slot` and extends as far as possible.
@@ -177,13 +193,15 @@ impl Timeline {
         }
     }
 
-    /// The eventual groups that lack their newest checkpoint. They have no log that could stand in for it.
-    pub fn incomplete_eventual(&self) -> impl Iterator<Item = u32> {
-        let live = self.0.iter().filter(|(_, group)| group.is_eventual && group.dropped_ms.is_none());
-        live.filter(|(id, group)| {
-            group.checkpoints.is_empty() || self.lost_checkpoint(**id, u64::MAX).is_some()
-        })
-        .map(|(id, _)| *id)
+    /// The eventual groups that have no checkpoint yet. They have no log that could stand in for it.
+    pub fn unsaved_eventual(&self) -> impl Iterator<Item = u32> {
+        let is_unsaved = |group: &Group| {
+            group.is_eventual
+                && group.dropped_ms.is_none()
+                && group.checkpoints.is_empty()
+                && group.named.is_empty()
+        };
+        self.0.iter().filter(move |(_, group)| is_unsaved(group)).map(|(id, _)| *id)
     }
 
     /// Why a restore of the newest moment would lack writes that the backup shows to exist.
@@ -219,7 +237,11 @@ impl Timeline {
             };
             Some(Shortfall { text, is_loss })
         };
-        live().filter_map(shortfall).collect()
+        let lost = self.0.keys().filter(|id| self.has_lost_checkpoint(**id, u64::MAX)).map(|id| Shortfall {
+            text: format!("the newest checkpoint of the eventual group {id} is missing"),
+            is_loss: true,
+        });
+        live().filter_map(shortfall).chain(lost).collect()
     }
 }
 
@@ -260,22 +282,27 @@ mod tests {
     }
 
     #[test]
-    fn the_rows_of_an_eventual_group_show_which_checkpoints_are_lost() {
-        let checkpoint =
-            |taken_ms| Checkpoint { group: 1, taken_ms, timestamp_ms: taken_ms, ..Checkpoint::default() };
-        // The group was still being filled at 10.
-        let mut timeline = Timeline::new(&[10, 30].map(checkpoint), &BTreeMap::new());
-        let row = |checkpoint_ms| Row { group: 1, is_eventual: true, checkpoint_ms, ..Row::default() };
-        timeline.add(0, &[None, Some(20), Some(30)].map(row));
+    fn an_eventual_group_lacks_the_times_of_a_lost_checkpoint_and_of_the_deltas_on_it() {
+        let checkpoint = |[taken_ms, root_ms]: [u64; 2]| Checkpoint {
+            group: 2,
+            taken_ms,
+            root_ms,
+            timestamp_ms: taken_ms - 2,
+            ..Checkpoint::default()
+        };
+        let mut timeline = Timeline::new(&[[10, 10], [30, 10], [40, 40]].map(checkpoint), &BTreeMap::new());
+        timeline.add(0, &[Row { group: 1, first: 1, last: 5, through_ms: 60, ..Row::default() }]);
+        let row = |checkpoint_ms| Row { group: 2, is_eventual: true, checkpoint_ms, ..Row::default() };
+        timeline.add(1, &[None, Some(10), Some(20), Some(30), Some(40)].map(row));
+        assert_eq!(timeline.spans(), [[0, 19], [38, 60]]);
         assert_eq!(
-            [19, 20, 29, 30].map(|until| timeline.lost_checkpoint(1, until)),
-            [None, Some(20), Some(20), None]
+            [19, 20, 37, 38].map(|until| timeline.has_lost_checkpoint(2, until)),
+            [false, true, true, false]
         );
-        assert!(!timeline.was_whole_before(1, 20));
-        assert_eq!(timeline.incomplete_eventual().count(), 0);
-        timeline.add(1, &[row(Some(40))]);
-        assert!(timeline.was_whole_before(1, 40));
-        assert_eq!(Vec::from_iter(timeline.incomplete_eventual()), [1]);
+        assert!(timeline.shortfalls().is_empty());
+        timeline.add(2, &[row(Some(50))]);
+        assert_eq!(timeline.spans(), [[0, 19], [38, 49]]);
+        assert!(timeline.shortfalls()[0].is_loss);
     }
 
     #[test]

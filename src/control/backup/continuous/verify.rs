@@ -132,7 +132,7 @@ impl Verified {
         }
         let lacks =
             |id| format!("a checkpoint of the eventual group {id} is missing, or is not complete yet");
-        self.missing.extend(timeline.incomplete_eventual().map(lacks));
+        self.missing.extend(timeline.unsaved_eventual().map(lacks));
         if log.is_empty() {
             self.warnings.push("the backup has no log, so it ends with its checkpoints".into());
         } else if nodes.is_empty() {

@@ -82,7 +82,12 @@ impl Ledger {
 
     pub fn checkpointed(&mut self, now: u64, checkpoint: &Checkpoint) {
         let Checkpoint { group, taken_ms, node, root_ms, slot, timestamp_ms, .. } = *checkpoint;
-        self.groups.entry(group).and_modify(|group| group.root = (taken_ms, root_ms));
+        let Some(known) = self.groups.get_mut(&group) else { return };
+        known.root = (taken_ms, root_ms);
+        if known.facts.is_eventual && known.progress.has_lost_objects() {
+            let lost_ms = known.progress.checkpoint_ms;
+            self.found_gap(now, [lost_ms, timestamp_ms]);
+        }
         self.update(now, group, |known| {
             let first_ms = if known.checkpoint_ms == 0 { timestamp_ms } else { 0 };
             known.merge(Progress {
@@ -141,7 +146,7 @@ impl Ledger {
             None => progress.lost_ms = progress.lost_ms.max(record.checkpoint_ms + 1),
         }
         // A restore needs the oldest checkpoint, and the first after a hole in the log. Any other only
-        // shortens the replay.
+        // shortens the replay, except in an eventual group, for which see `lost_state`.
         let hole = record.hole.max(record.lost_slot);
         let oldest = intact.iter().min_by_key(|it| it.timestamp_ms);
         let resuming = intact
@@ -163,6 +168,18 @@ impl Ledger {
         if let Some(next) = intact.iter().find(|it| has_ended_gap && lost.taken_ms < it.taken_ms) {
             self.found_gap(now, [lost.timestamp_ms, next.timestamp_ms]);
         }
+    }
+
+    /// Records that an eventual group has lost the checkpoint that was taken at `lost_ms`, and so the deltas on
+    /// it. `intact` lists the checkpoints whose objects exist, oldest first.
+    pub fn lost_state(&mut self, now: u64, id: u32, lost_ms: u64, intact: &[Checkpoint]) {
+        let resumed_ms = intact.iter().find(|it| lost_ms < it.root_ms).map(|it| it.timestamp_ms);
+        if resumed_ms.is_none()
+            && let Some(Group { progress, .. }) = self.groups.get_mut(&id)
+        {
+            progress.lost_ms = now.max(progress.checkpoint_ms + 1);
+        }
+        self.found_gap(now, [lost_ms, resumed_ms.unwrap_or(now)]);
     }
 
     /// Records a hole that a missing object has left in a group's log, from `from_ms` up to the slot `last`.

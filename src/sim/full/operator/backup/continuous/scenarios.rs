@@ -208,6 +208,33 @@ mod tests {
     }
 
     #[test]
+    fn a_checkpoint_that_an_eventual_class_loses_while_the_nodes_are_down_is_a_gap() {
+        let mut run = begin_with(ProtocolKind::Eventual, 2 * SHORT_RETENTION_MS);
+        let checkpoints = |run: &Run| {
+            let bucket = run.bucket.state();
+            let times = bucket.objects.keys().filter_map(|name| name.strip_prefix("checkpoints/2-"));
+            Vec::from_iter(times.map(|name| name.split_once('-').unwrap().0.parse::<u64>().unwrap()))
+        };
+        while checkpoints(&run).len() < 3 {
+            run.step();
+        }
+        let lost_ms = checkpoints(&run)[1];
+        run.check_at = u64::MAX;
+        run.restart_in_order(&[0, 1, 2]);
+        // Nothing remains of it, and no node has listed it.
+        run.bucket.state().objects.retain(|name, _| !name.contains(&format!("/2-{lost_ms}-")));
+        run.run_for(3 * DETECTION_MS);
+        run.check_at = 0;
+        let status = run.catch_up();
+        let [[from, to]] = status.gaps[..] else { panic!("{status:?}") };
+        assert_eq!(from, lost_ms);
+        for time in [from - 1, to, status.restorable_ms.unwrap()] {
+            run.restore(time, false);
+        }
+        violates("claimed times are restorable", || run.restore(from + 5000, false));
+    }
+
+    #[test]
     fn a_lifecycle_rule_of_twice_the_retention_costs_nothing() {
         let mut run = begin_with(ProtocolKind::Eventual, SHORT_RETENTION_MS);
         // Stop the load, so that no group has changes that call for a new checkpoint.
