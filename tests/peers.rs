@@ -93,7 +93,7 @@ impl Node {
         settings: rx::Settings,
         members: Option<(SharedMembership, Receiver<SecretKey>)>,
     ) -> Node {
-        let mut driver = Uring::new(UringOptions::NODE).expect("this machine has io_uring");
+        let mut driver = Uring::new(UringOptions::from_environment()).expect("this machine has io_uring");
         let id = identity.node;
         let others = (1..=addresses.len() as u8).map(NodeId).filter(|other| *other != id);
         let peer_counters: BTreeMap<_, _> = others.map(|other| (other, PeerCounters::default())).collect();

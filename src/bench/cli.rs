@@ -31,7 +31,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate_consensus::attacks::{all_attacks, attack_named, attacks_on};
 use quorate_consensus::{Capabilities, ProtocolKind};
 use quorate_runtime::config::knobs::FLUSH_DELAY_MS_MAX;
-use quorate_runtime::config::units;
+use quorate_runtime::config::{Backend, units};
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
@@ -529,7 +529,7 @@ static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
 
 impl Progress {
     fn new(turn: &str) -> Progress {
-        quorate_runtime::io::backend::take_warning().inspect(|what| eprintln!("quorate: warning: {what}"));
+        Backend::from_environment().take_warning().inspect(|what| eprintln!("quorate: warning: {what}"));
         let bar =
             if std::io::stderr().is_terminal() { ProgressBar::new(1000) } else { ProgressBar::hidden() };
         let style = ProgressStyle::with_template("{msg:>12} [{bar:20}] {percent:>3} %  {prefix}");

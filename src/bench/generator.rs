@@ -674,7 +674,7 @@ pub(super) fn own_driver() -> Result<Box<dyn Driver>, LoadError> {
         receive_bytes: 4096,
         write_buffers: 0,
         names_within: Duration::from_secs(10),
-        ..UringOptions::NODE
+        ..UringOptions::from_environment()
     };
     Ok(Box::new(Uring::new(options)?))
 }

@@ -4,7 +4,7 @@
 
 use super::error::LoadError;
 use quorate_runtime::config::knobs::{Kind, Knob};
-use quorate_runtime::config::{Layers, Origin};
+use quorate_runtime::config::{Backend, Layers, Origin};
 use quorate_runtime::io::backend;
 use quorate_runtime::io::process;
 use quorate_runtime::io::wait;
@@ -53,8 +53,9 @@ pub fn node_command(program: &Path, config: &Path) -> Command {
     let mut command = Command::new(program);
     command.args(["start", "--config"]).arg(config).arg("--stop-with-stdin").stdin(Stdio::piped());
     foreign_variables(config).iter().for_each(|name| _ = command.env_remove(name));
-    if backend::refusal().is_some() {
-        backend::take_warning().inspect(|what| eprintln!("quorate: warning: {what}"));
+    let chosen = Backend::from_environment();
+    if chosen.refusal().is_some() {
+        chosen.take_warning().inspect(|what| eprintln!("quorate: warning: {what}"));
         command.env(backend::VARIABLE, "epoll");
     }
     // In its own process group, so that Ctrl-C in the terminal reaches only the parent.

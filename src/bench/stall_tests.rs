@@ -19,7 +19,8 @@ const TIMEOUT: Duration = Duration::from_millis(300);
 const OK: &[u8] = b"+OK\r\n";
 
 fn run_with(setup: Setup<'_>, plan: &Plan, endpoint: String) -> Result<Measured, GenerateError> {
-    let mut driver = Uring::new(UringOptions { write_buffers: 0, ..UringOptions::NODE }).unwrap();
+    let mut driver =
+        Uring::new(UringOptions { write_buffers: 0, ..UringOptions::from_environment() }).unwrap();
     generate_with(setup, &mut driver, plan, &[endpoint], Arc::default(), &mut Phases::default(), None)
 }
 

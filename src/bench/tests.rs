@@ -111,7 +111,8 @@ impl Observer for Phases {
 /// Runs the generator, checks that it went through all phases, and returns its measurements. `killed_at` is
 /// the time at which a leader was killed, from which recovery is timed, or 0 for none.
 fn run(plan: &Plan, endpoints: &[String], killed_at: u64) -> Measured {
-    let mut driver = Uring::new(UringOptions { write_buffers: 0, ..UringOptions::NODE }).unwrap();
+    let mut driver =
+        Uring::new(UringOptions { write_buffers: 0, ..UringOptions::from_environment() }).unwrap();
     let mut phases = Phases::default();
     let killed_at = Arc::new(AtomicU64::new(killed_at));
     let measured = generate(&mut driver, plan, endpoints, killed_at, &mut phases, None).unwrap();
@@ -143,7 +144,8 @@ fn a_read_modify_write_is_one_operation_and_writes_only_after_its_read_has_succe
         }));
         let setup = Setup { mix: Some(Mix::YcsbF), ..Setup::PLAIN };
         let plan = Plan { rate: Some(1000), warm_up: Duration::ZERO, ..plan() };
-        let mut driver = Uring::new(UringOptions { write_buffers: 0, ..UringOptions::NODE }).unwrap();
+        let mut driver =
+            Uring::new(UringOptions { write_buffers: 0, ..UringOptions::from_environment() }).unwrap();
         let measured = generate_with(
             setup,
             &mut driver,
@@ -268,7 +270,8 @@ fn the_history_has_every_command_whatever_its_outcome() {
         }
     });
     let mut recorded = Recorded::default();
-    let mut driver = Uring::new(UringOptions { write_buffers: 0, ..UringOptions::NODE }).unwrap();
+    let mut driver =
+        Uring::new(UringOptions { write_buffers: 0, ..UringOptions::from_environment() }).unwrap();
     let endpoints = [responder(answer)];
     let mut phases = Phases::default();
     let measured =
@@ -319,7 +322,7 @@ fn a_password_goes_first_and_a_refused_one_ends_the_bench() {
     };
     let plan = Plan { password: Some("secret".into()), ..plan() };
     assert!(0 < run(&plan, &[responder(answer(true))], 0).ok);
-    let mut driver = Uring::new(UringOptions::NODE).unwrap();
+    let mut driver = Uring::new(UringOptions::from_environment()).unwrap();
     let refused = generate(
         &mut driver,
         &plan,
@@ -333,7 +336,7 @@ fn a_password_goes_first_and_a_refused_one_ends_the_bench() {
 
 #[test]
 fn an_unreachable_server_is_an_error_with_an_exit_code() {
-    let mut driver = Uring::new(UringOptions::NODE).unwrap();
+    let mut driver = Uring::new(UringOptions::from_environment()).unwrap();
     let endpoints = ["/nonexistent/socket".to_string()];
     let error = generate(&mut driver, &plan(), &endpoints, Arc::default(), &mut Phases::default(), None)
         .err()

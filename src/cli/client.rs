@@ -14,7 +14,7 @@ use quorate_node::native_client::NativeClientSetup;
 use quorate_node::startup::reload::{Source, check_protected};
 use quorate_replica::error::{CoreError, RunError};
 use quorate_replica::identity::{keys, members};
-use quorate_runtime::config::address;
+use quorate_runtime::config::{Backend, address};
 use quorate_runtime::io::clock::wall;
 use quorate_runtime::io::{Driver, process};
 use serde_json::json;
@@ -94,7 +94,9 @@ pub(super) fn read_key(path: &Path) -> Result<SecretKey, Failure> {
 /// Creates an I/O driver with this native client embedded, so that a bench runs the client on its own thread.
 pub(super) fn beside(client: &NativeClient) -> Result<Box<dyn Driver>, LoadError> {
     let begin = || -> Result<Box<dyn Driver>, Failure> {
-        let config = Settings::of(&client.config, &client.set).resolve()?;
+        let mut config = Settings::of(&client.config, &client.set).resolve()?;
+        // The driver is the bench's own, so a backend that is set for the nodes does not apply.
+        config.io.backend = Backend::from_environment();
         let (secret, chain) = (read_key(&client.key_file)?, members::initial_chain(&config));
         let listen = client.listen.display().to_string();
         let incarnation = next_incarnation(&client.key_file);

@@ -48,7 +48,7 @@ pub(super) fn examine(config: &Resolved) -> Findings {
         listener("client.listen", &config.client.listen),
         listener("peer.listen", &config.peer.listen),
         listener("admin.listen", &config.admin.listen),
-        service::check_io_uring().map_err(|error| error.to_string()),
+        service::check_io_uring(config.io.backend).map_err(|error| error.to_string()),
     ];
     notes.extend(quorate_node::resource_warnings(config));
     Findings { problems: results.into_iter().filter_map(Result::err).collect(), notes }

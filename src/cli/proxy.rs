@@ -133,7 +133,12 @@ fn run_relay(args: &RunArgs, output: Output) -> Result<(), Failure> {
     };
     // Allow many receives per turn, because data that waits in the kernel would look like latency.
     let names_within = Duration::from_secs(10);
-    let ring = UringOptions { receive_buffers: 128, write_buffers: 0, names_within, ..UringOptions::NODE };
+    let ring = UringOptions {
+        receive_buffers: 128,
+        write_buffers: 0,
+        names_within,
+        ..UringOptions::from_environment()
+    };
     let mut driver = Uring::new(ring).map_err(|error| io("cannot start the proxy", &error))?;
     let stop = Arc::new(AtomicBool::new(false));
     let (seen, bell) = (stop.clone(), driver.doorbell());

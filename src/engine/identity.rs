@@ -6,7 +6,7 @@ use super::{ConsensusConfig, Error, dealing};
 use quorate_core::base::{Digest, level};
 use quorate_core::crypto::{ClusterId, PublicKey, VerifyingKey};
 use quorate_core::wire::members::MemberId;
-use quorate_runtime::config::{Layers, Member, Resolved};
+use quorate_runtime::config::{Backend, Layers, Member, Resolved};
 use serde::{Deserialize, Serialize};
 use std::fmt::Write;
 use std::path::Path;
@@ -182,6 +182,7 @@ impl Identity {
             layers.add_flag("ConsensusConfig", key, &value).map_err(|error| error.to_string())?;
         }
         let mut resolved = layers.resolve().map_err(|error| error.to_string())?;
+        resolved.io.backend = Backend::from_environment();
         for (member, initial) in resolved.cluster.members.iter_mut().zip(&self.initial_members) {
             super::config::node_id(&initial.node_id).map_err(|error| error.to_string())?;
             member.peer.clone_from(&initial.node_id);

@@ -4,6 +4,7 @@
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate};
 use super::root::is_root;
+use quorate_runtime::config::Backend;
 use std::io;
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
@@ -191,7 +192,7 @@ fn the_user_signals_are_logged_and_do_not_stop_a_node() {
 /// A *receive bundle* is io_uring's way of filling several buffers in one completion.
 #[test]
 fn receive_bundles_can_be_turned_off() {
-    if quorate_runtime::io::backend::is_epoll() {
+    if Backend::from_environment().is_epoll() {
         return crate::skip("this tests a setting of io_uring");
     }
     let cluster = Cluster::init("no-bundles", 1);
@@ -206,7 +207,7 @@ fn receive_bundles_can_be_turned_off() {
 /// the feature.
 #[test]
 fn a_node_serves_with_the_optional_io_uring_features_or_says_which_it_lacks() {
-    if quorate_runtime::io::backend::is_epoll() {
+    if Backend::from_environment().is_epoll() {
         return crate::skip("this tests a setting of io_uring");
     }
     let cluster = Cluster::init("accelerated", 1);

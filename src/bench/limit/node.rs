@@ -119,7 +119,7 @@ pub(super) struct Node {
 
 /// Runs a node until it is stopped. Once it serves, `announce` gets its address and a handle to stop it.
 pub fn run(options: NodeOptions, announce: impl FnOnce(&str, Stop)) -> Result<(), NodeError> {
-    let mut driver = Uring::new(UringOptions::NODE)?;
+    let mut driver = Uring::new(UringOptions::from_environment())?;
     let listener = driver.listen(&options.listen)?;
     let address = driver.local_address(listener)?;
     let log = options.file.as_ref().map(|file| Log::open(&mut driver, file)).transpose()?;

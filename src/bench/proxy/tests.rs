@@ -39,7 +39,8 @@ impl Proxy {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let thread = std::thread::spawn(move || {
-            let mut driver = Uring::new(UringOptions { write_buffers: 0, ..UringOptions::NODE }).unwrap();
+            let mut driver =
+                Uring::new(UringOptions { write_buffers: 0, ..UringOptions::from_environment() }).unwrap();
             let bell = driver.doorbell();
             let mut relay = Relay::new(&mut driver, &options).unwrap();
             tell.send((relay.detours()[0].listen.clone(), relay.control().unwrap(), bell)).unwrap();

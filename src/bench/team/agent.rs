@@ -8,9 +8,10 @@ use super::THREADS_MAX;
 use super::job::{Job, OnUpdate, TlsFiles, Update};
 use crate::error::LoadError;
 use quorate_core::base::{SharedCounter, lock};
+use quorate_runtime::config::Backend;
 use quorate_runtime::http::token::Token;
+use quorate_runtime::io::process;
 use quorate_runtime::io::unauthenticated::Unauthenticated;
-use quorate_runtime::io::{backend, process};
 use quorate_runtime::tls::shared_secret::{Stream, secure};
 use quorate_runtime::tls::{Connector, Trust};
 use std::cell::RefCell;
@@ -86,7 +87,7 @@ pub(crate) fn serve(address: &str, token: &Token) -> Result<std::convert::Infall
     let listener = TcpListener::bind(address)
         .map_err(|error| LoadError::Usage(format!("cannot listen on {address}: {error}; change --listen")))?;
     process::open_files_max();
-    backend::take_warning().inspect(|what| eprintln!("quorate: warning: {what}"));
+    Backend::from_environment().take_warning().inspect(|what| eprintln!("quorate: warning: {what}"));
     let _ = writeln!(
         io::stdout(),
         "quorate bench agent ready: {}",

@@ -110,8 +110,11 @@ impl NewCluster {
 
     /// Writes the logs. `progress` is called after each node.
     pub fn finish(self, mut progress: impl FnMut()) -> Result<(), RunError> {
-        let mut driver =
-            Uring::new(UringOptions { receive_buffers: 1, write_buffers: 0, ..UringOptions::NODE })?;
+        let mut driver = Uring::new(UringOptions {
+            receive_buffers: 1,
+            write_buffers: 0,
+            ..UringOptions::from_environment()
+        })?;
         for config in &self.nodes {
             let data = &config.node.dir;
             let snapshots = load::snapshots(data);

@@ -2,7 +2,8 @@
 
 use async_io::Async;
 use futures_lite::{AsyncRead, AsyncWrite};
-use quorate_runtime::io::{backend, bind_retry, listener};
+use quorate_runtime::config::Backend;
+use quorate_runtime::io::{bind_retry, listener};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
@@ -16,8 +17,8 @@ pub(super) enum Listener {
 }
 
 impl Listener {
-    pub fn bind(address: SocketAddr) -> io::Result<(Listener, SocketAddr)> {
-        if backend::is_epoll() {
+    pub fn bind(address: SocketAddr, backend: Backend) -> io::Result<(Listener, SocketAddr)> {
+        if backend.is_epoll() {
             let listener = bind_retry::with_retries(|| TcpListener::bind(address))?;
             return listener
                 .local_addr()

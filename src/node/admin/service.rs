@@ -15,7 +15,8 @@ use quorate_replica::snapshots::SnapshotManager;
 use quorate_replica::status::snapshot_requests::ManagerBell;
 use quorate_replica::sync::bell::Bell;
 use quorate_replica::sync::env;
-use quorate_runtime::io::backend::{self, MEMLOCK_BYTES_MIN};
+use quorate_runtime::config::Backend;
+use quorate_runtime::io::backend::MEMLOCK_BYTES_MIN;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::process::memlock;
 use quorate_runtime::io::uring::{Uring, UringOptions};
@@ -47,8 +48,8 @@ pub(crate) struct ServiceOptions {
 
 /// Checks whether glommio can start. glommio panics if the kernel refuses a ring, so this first creates a
 /// minimal ring of our own, whose error names the responsible kernel setting, filter or limit.
-pub fn check_io_uring() -> Result<(), ServiceError> {
-    if backend::is_epoll() {
+pub fn check_io_uring(backend: Backend) -> Result<(), ServiceError> {
+    if backend.is_epoll() {
         return Ok(());
     }
     if let Some(limit) = memlock().filter(|limit| *limit < MEMLOCK_BYTES_MIN) {
@@ -62,7 +63,7 @@ pub fn check_io_uring() -> Result<(), ServiceError> {
         write_buffers: 0,
         write_bytes: 4096,
         spin: false,
-        ..UringOptions::NODE
+        ..UringOptions::node(backend)
     };
     drop(Uring::new(smallest)?);
     Ok(())
@@ -102,6 +103,7 @@ impl Service {
     ) -> Result<Service, ServiceError> {
         Service::start_for_shards(
             Some((options, Guard::default())),
+            Backend::from_environment(),
             context,
             manager.into_iter().collect(),
             events,
@@ -111,6 +113,7 @@ impl Service {
     /// Like `start`, with one snapshot manager for each shard. Without `options` it does not listen, and its port is 0.
     pub(crate) fn start_for_shards(
         options: Option<(ServiceOptions, Guard)>,
+        backend: Backend,
         context: Context,
         managers: Vec<SnapshotManager>,
         events: EventSink,
@@ -120,7 +123,7 @@ impl Service {
         let of_thread = stop.clone();
         let thread = std::thread::Builder::new()
             .name("service".into())
-            .spawn(move || run(options, context, managers, events, &of_thread, &started))
+            .spawn(move || run(options, backend, context, managers, events, &of_thread, &started))
             .map_err(|error| ServiceError::Other(error.to_string()))?;
         match listening.recv() {
             Ok(Ok(address)) => Ok(Service { address, stop, thread: Some(thread) }),
@@ -155,6 +158,7 @@ impl Service {
 
 fn run(
     options: Option<(ServiceOptions, Guard)>,
+    backend: Backend,
     mut context: Context,
     managers: Vec<SnapshotManager>,
     events: EventSink,
@@ -170,7 +174,8 @@ fn run(
     context.own.extend(directory.map(|directory| Arc::new(super::console::UsageMetrics(directory)) as _));
     let serve = async move {
         let bind = |(ServiceOptions { address, limits }, guard)| {
-            let bound = Listener::bind(address).map(|(listener, bound)| (bound, (listener, limits, guard)));
+            let bound =
+                Listener::bind(address, backend).map(|(listener, bound)| (bound, (listener, limits, guard)));
             bound.map_err(|error| ServiceError::Bind { address, error })
         };
         let (address, endpoint) = match options.map(bind).transpose() {
@@ -195,11 +200,11 @@ fn run(
             stop.bell.rung().await;
         }
         // Only an embedded node cancels its tasks. Any other node's process is about to exit.
-        if is_embedded && !backend::is_epoll() {
+        if is_embedded && !backend.is_epoll() {
             env::tasks::cancel_all().await;
         }
     };
-    if backend::is_epoll() {
+    if backend.is_epoll() {
         return env::block_on(serve);
     }
     let builder = LocalExecutorBuilder::new(Placement::Unbound)
@@ -207,7 +212,7 @@ fn run(
         .io_memory(REGISTERED_BYTES)
         .ring_depth(RING_ENTRIES)
         .blocking_thread_pool_placement(PoolPlacement::Unbound(1));
-    match check_io_uring().and_then(|()| builder.make().map_err(explain)) {
+    match check_io_uring(backend).and_then(|()| builder.make().map_err(explain)) {
         Ok(executor) => executor.run(serve),
         Err(error) => drop(started.send(Err(error))),
     }

@@ -240,7 +240,8 @@ impl Common<'_> {
         let adapt = options.is_some().then(|| adapt::start(&context)).transpose();
         let adapt = adapt.map_err(machine("cannot start the thread for adaptation", MORE_PROCESSES))?;
         let running = healing.into_iter().chain(split_tasks).chain(adapt.flatten()).collect();
-        Ok((Service::start_for_shards(options, context, managers, events.clone())?, running))
+        let backend = directory.config().io.backend;
+        Ok((Service::start_for_shards(options, backend, context, managers, events.clone())?, running))
     }
 
     fn endpoint(&self) -> Result<((ServiceOptions, Guard), Option<Token>), RunError> {

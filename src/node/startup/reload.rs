@@ -6,7 +6,6 @@ use quorate_replica::events::{Event, EventSink, log_lines};
 use quorate_replica::groups::Directory;
 use quorate_runtime::config::{ClientCerts, Layers, Resolved, is_local};
 use quorate_runtime::http::token;
-use quorate_runtime::io::backend;
 
 const RELOADABLE: [&str; 10] = [
     "log_lines.level",
@@ -36,9 +35,8 @@ pub(crate) enum Target<'a> {
     NativeClient { front_ends: &'a FrontEnds, listen: &'a str },
 }
 
-/// Applies the two settings that belong to the process, not to a node: it has one standard error, and its kernel allows io_uring or not.
+/// Applies the log level.
 pub fn configure_process(config: &Resolved) {
-    backend::choose(config.io.backend);
     log_lines::set_severity_min(config.log_lines.level);
 }
 

@@ -18,9 +18,9 @@ use quorate_replica::groups::Directory;
 use quorate_replica::identity::keys::Secrets;
 use quorate_replica::sizes::Sizes;
 use quorate_replica::snapshot_files::load::SnapshotFiles;
-use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
-use quorate_runtime::io::backend::{self, MEMLOCK_BYTES_MIN};
+use quorate_runtime::config::{Backend, Resolved};
+use quorate_runtime::io::backend::MEMLOCK_BYTES_MIN;
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::uring::Acceleration;
 use quorate_runtime::io::wait;
@@ -37,16 +37,6 @@ pub(crate) const DRAIN_PAUSE: Duration = Duration::from_millis(5);
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 /// The locked memory of one thread: its two queues, its buffer ring and its registered write buffers.
 const RING_LOCKED_BYTES: u64 = 96 << 10;
-/// The options of the io_uring that recovery uses. It has no sockets, and nothing that counts as locked
-/// memory.
-const READING: UringOptions = UringOptions {
-    submissions: 16,
-    completions: 64,
-    receive_buffers: 1,
-    receive_bytes: 4096,
-    write_buffers: 0,
-    ..UringOptions::NODE
-};
 
 /// The reason for a shutdown after which the node restarts by itself.
 pub(super) const REPAIRED: &str = "its files are repaired, and the node starts again";
@@ -379,7 +369,7 @@ pub fn resource_warnings(config: &Resolved) -> Vec<String> {
     let (wanted, first) = (config.placement.cores.count(), config.placement.first_core);
     let (each, allowed) = (Placement::of_node(config).cores.len(), affinity::cores());
     let count = each * usize::from(config.cluster.shards);
-    let mut warnings = Vec::from_iter(backend::take_warning());
+    let mut warnings = Vec::from_iter(config.io.backend.take_warning());
     if config.client.password.as_ref().is_some_and(|it| it.0.trim() != it.0) {
         warnings.push("the client password begins or ends with white space, which clients must send too; remove it if that is a mistake".into());
     }
@@ -415,8 +405,8 @@ pub fn resource_warnings(config: &Resolved) -> Vec<String> {
     }
     process::raise_locked_memory();
     let needed = MEMLOCK_BYTES_MIN + (count as u64 - 1) * RING_LOCKED_BYTES;
-    if let Some(limit) =
-        process::memlock().filter(|limit| !backend::is_epoll() && (MEMLOCK_BYTES_MIN..needed).contains(limit))
+    if let Some(limit) = process::memlock()
+        .filter(|limit| !config.io.backend.is_epoll() && (MEMLOCK_BYTES_MIN..needed).contains(limit))
     {
         warnings.push(format!(
             "the rings of {count} threads lock about {needed} bytes, but the memlock limit is {limit}; raise it with `ulimit -l {}` or \
@@ -428,9 +418,9 @@ pub fn resource_warnings(config: &Resolved) -> Vec<String> {
 }
 
 fn describe(driver: &Uring) -> String {
-    match backend::is_epoll() {
-        true => format!("epoll on Linux {}", driver.capabilities().kernel),
-        false => format!("{}{}", driver.capabilities(), driver.acceleration()),
+    match driver.has_ring() {
+        true => format!("{}{}", driver.capabilities(), driver.acceleration()),
+        false => format!("epoll on Linux {}", driver.capabilities().kernel),
     }
 }
 
@@ -439,12 +429,25 @@ pub(crate) fn ring_options(config: &Resolved) -> UringOptions {
     UringOptions {
         spin: config.placement.spin,
         receive_bundles: config.io.receive_bundles,
-        ..UringOptions::NODE
+        ..UringOptions::node(config.io.backend)
+    }
+}
+
+/// The options of the io_uring that recovery uses. It has no sockets, and nothing that counts as locked
+/// memory.
+fn recovery_options(backend: Backend) -> UringOptions {
+    UringOptions {
+        submissions: 16,
+        completions: 64,
+        receive_buffers: 1,
+        receive_bytes: 4096,
+        write_buffers: 0,
+        ..UringOptions::node(backend)
     }
 }
 
 fn acceleration(config: &Resolved) -> Acceleration {
-    if backend::is_epoll() {
+    if config.io.backend.is_epoll() {
         return Acceleration::default();
     }
     let io = &config.io;
@@ -467,7 +470,7 @@ fn read_back(
     observer: Option<RecordObserver>,
     tell: &Sender<ThreadEvent>,
 ) -> Result<(), RunError> {
-    let mut driver = Uring::new(READING)?;
+    let mut driver = Uring::new(recovery_options(config.io.backend))?;
     let mut known = recovery::identify(config, &mut driver)?;
     (known.repairs, known.observer) =
         (observer.is_none() && quorate_runtime::io::restart::is_allowed(), observer);

@@ -16,6 +16,7 @@ use glommio::{LocalExecutorBuilder, Placement};
 use quorate_core::base::ring::ring;
 use quorate_core::base::{Body, Digest, GROUP_ONE, JobId, Slot, Stamp, Term};
 use quorate_core::wire::hop::SnapshotMeta;
+use quorate_runtime::config::Backend;
 use quorate_runtime::io::scratch::Scratch;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -140,7 +141,7 @@ fn plane_with(
             crate::sync::env::detach(manager.run());
             until.rung().await;
         };
-        match quorate_runtime::io::backend::is_epoll() {
+        match Backend::from_environment().is_epoll() {
             true => crate::sync::env::block_on(serve),
             false => LocalExecutorBuilder::new(Placement::Unbound)
                 .io_memory(0)

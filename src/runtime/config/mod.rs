@@ -50,7 +50,7 @@ pub use layers::Layers;
 pub use layers::MEMBER_FILE;
 pub use origin::Origin;
 pub use process::{
-    Admin, Client, ClientAuth, Durability, ExplicitSettings, Group, LineFormat, Log, LogLines, Node,
+    Admin, Backend, Client, ClientAuth, Durability, ExplicitSettings, Group, LineFormat, Log, LogLines, Node,
     Password, Peer, Placement, ProtocolKind, Raft, Resolved, Store, Times,
 };
 pub use resolve::is_local;

@@ -341,8 +341,8 @@ pub struct Placement {
 /// `[io]`: which features of io_uring are used.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Io {
-    /// `auto`, `uring` or `epoll`.
-    pub backend: &'static str,
+    /// The kernel interface for I/O.
+    pub backend: Backend,
     /// Let one receive fill several buffers, where the kernel can.
     pub receive_bundles: bool,
     /// Microseconds of NAPI busy polling before a thread sleeps; 0 for none.
@@ -351,6 +351,29 @@ pub struct Io {
     pub sqpoll: bool,
     /// The smallest send that is not copied; 0 to copy all.
     pub zero_copy_bytes_min: usize,
+}
+
+/// The kernel interface for I/O.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub enum Backend {
+    /// io_uring, or epoll where that is refused.
+    #[default]
+    Auto,
+    /// io_uring, or an error where that is refused.
+    Uring,
+    /// epoll, with threads for file I/O.
+    Epoll,
+}
+
+impl Backend {
+    /// Parses a value of `io.backend`. An unknown name means `Auto`.
+    pub(crate) fn named(name: &str) -> Backend {
+        match name {
+            "uring" => Backend::Uring,
+            "epoll" => Backend::Epoll,
+            _ => Backend::Auto,
+        }
+    }
 }
 
 /// `[log_lines]`: the diagnostic output on stderr.

@@ -87,7 +87,7 @@ impl Layers {
             times: self.times()?,
             placement: self.placement()?,
             io: Io {
-                backend: self.word("io.backend")?,
+                backend: Backend::named(self.word("io.backend")?),
                 receive_bundles: self.boolean("io.receive_bundles")?,
                 busy_poll_us: self.integer("io.busy_poll_us")? as u32,
                 sqpoll: self.boolean("io.sqpoll")?,

@@ -1,8 +1,9 @@
-//! Chooses whether this process does its I/O with io_uring or with epoll.
+//! Decides whether a [`Backend`] means io_uring or epoll on this machine.
 
 use super::{process, uring};
+use crate::config::Backend;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{LazyLock, OnceLock};
 
 /// The environment variable that sets `io.backend`, also for programs without a configuration file.
 pub const VARIABLE: &str = "QUORATE_IO__BACKEND";
@@ -10,7 +11,6 @@ pub const VARIABLE: &str = "QUORATE_IO__BACKEND";
 /// a third of that.
 pub const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 
-static SETTING: OnceLock<String> = OnceLock::new();
 static REFUSAL: LazyLock<Option<String>> = LazyLock::new(|| {
     process::raise_locked_memory();
     let too_low = |limit| {
@@ -24,28 +24,26 @@ static REFUSAL: LazyLock<Option<String>> = LazyLock::new(|| {
         .or_else(|| process::memlock().filter(|limit| *limit < MEMLOCK_BYTES_MIN).map(too_low))
 });
 
-/// Sets `io.backend`. It has no effect once a driver exists.
-pub fn choose(setting: &str) {
-    SETTING.get_or_init(|| setting.into());
-}
+impl Backend {
+    /// The value of [`VARIABLE`], for a program without a configuration file.
+    pub fn from_environment() -> Backend {
+        Backend::named(&std::env::var(VARIABLE).unwrap_or_default().trim().to_ascii_lowercase())
+    }
 
-fn setting() -> &'static str {
-    SETTING.get_or_init(|| std::env::var(VARIABLE).unwrap_or_default().trim().to_ascii_lowercase())
-}
+    /// Why `auto` has fallen back to epoll, if it has.
+    pub fn refusal(self) -> Option<&'static str> {
+        if self == Backend::Auto { REFUSAL.as_deref() } else { None }
+    }
 
-/// Why `auto` has fallen back to epoll, if it has.
-pub fn refusal() -> Option<&'static str> {
-    if matches!(setting(), "uring" | "epoll") { None } else { REFUSAL.as_deref() }
-}
+    /// Whether drivers use epoll.
+    pub fn is_epoll(self) -> bool {
+        self == Backend::Epoll || self.refusal().is_some()
+    }
 
-/// Whether drivers use epoll.
-pub fn is_epoll() -> bool {
-    setting() == "epoll" || refusal().is_some()
-}
-
-/// The warning about a fallback. Only the first caller gets it.
-pub fn take_warning() -> Option<String> {
-    static IS_TAKEN: AtomicBool = AtomicBool::new(false);
-    let why = refusal().filter(|_| !IS_TAKEN.swap(true, Ordering::Relaxed))?;
-    Some(format!("using epoll, which is as durable but slower: {why}"))
+    /// The warning about a fallback. Only the first caller in the process gets it.
+    pub fn take_warning(self) -> Option<String> {
+        static IS_TAKEN: AtomicBool = AtomicBool::new(false);
+        let why = self.refusal().filter(|_| !IS_TAKEN.swap(true, Ordering::Relaxed))?;
+        Some(format!("using epoll, which is as durable but slower: {why}"))
+    }
 }

@@ -92,7 +92,8 @@ const SYNCED_WRITES: u64 = 64;
 /// The median duration of a synced write in `dir`, in microseconds, or `None` if it cannot be measured.
 fn sync_write_us(dir: &Path) -> Option<f64> {
     let path = dir.join("sync-probe");
-    let mut driver = Uring::new(UringOptions { write_buffers: 0, ..UringOptions::NODE }).ok()?;
+    let mut driver =
+        Uring::new(UringOptions { write_buffers: 0, ..UringOptions::from_environment() }).ok()?;
     let file = driver.open(&path, OpenOptions { create: true, write: true, direct: true }).ok()?;
     let mut write = |at: u64| {
         let mut buffer = Buffer::unregistered(ALIGN);

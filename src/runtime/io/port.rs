@@ -118,7 +118,7 @@ mod tests {
 
     /// Two shards that listen on `address`, and the address of the first.
     fn shards(address: &str) -> (Vec<(SharedPort, Uring)>, String) {
-        let drivers = [(); 2].map(|()| Uring::new(UringOptions::NODE).unwrap());
+        let drivers = [(); 2].map(|()| Uring::new(UringOptions::from_environment()).unwrap());
         let ports = SharedPort::among(&drivers.each_ref().map(Driver::doorbell));
         let (mut shards, mut bound): (Vec<_>, _) = (ports.into_iter().zip(drivers).collect(), None);
         for (port, driver) in &mut shards {
@@ -156,7 +156,7 @@ mod tests {
         let connect = || std::net::TcpStream::connect(&address).unwrap();
         let served: Vec<u8> = (0..64).map(|_| serving_shard(&mut shards, connect())).collect();
         assert!(served.contains(&0) && served.contains(&1), "{served:?}");
-        let mut driver = Uring::new(UringOptions::NODE).unwrap();
+        let mut driver = Uring::new(UringOptions::from_environment()).unwrap();
         let mut other = SharedPort::among(&[driver.doorbell(), driver.doorbell()]).remove(0);
         assert_eq!(
             other.listen("clients", &address, &mut driver).unwrap_err().kind(),

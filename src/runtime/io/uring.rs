@@ -170,7 +170,7 @@ impl Uring {
     pub fn accelerated(options: UringOptions, wanted: Acceleration) -> Result<Uring, DriverError> {
         super::process::raise_locked_memory();
         let built =
-            (!super::backend::is_epoll()).then(|| setup::build(&options, wanted.sqpoll)).transpose()?;
+            (!options.backend.is_epoll()).then(|| setup::build(&options, wanted.sqpoll)).transpose()?;
         let (mut ring, capabilities) = built.unzip();
         let mut capabilities = capabilities.unwrap_or_else(setup::without_ring);
         let acceleration = ring.as_ref().map(|ring| wanted.enable(ring)).unwrap_or_default();
@@ -221,7 +221,8 @@ impl Uring {
         &self.capabilities
     }
 
-    fn has_ring(&self) -> bool {
+    /// Whether this driver uses io_uring, not epoll.
+    pub fn has_ring(&self) -> bool {
         matches!(self.kernel, Kernel::Ring(_))
     }
 

@@ -70,7 +70,7 @@ fn subject(name: &str, hosts: &[&str]) -> Subject {
 /// Runs `client` against a server that sends the name in the client's certificate and a line feed, and then echoes.
 fn with_echo<T: Send>(credentials: &Credentials, client: impl FnOnce(&str) -> T + Send) -> (T, Layer) {
     let (mut ring, mut layer) =
-        (Uring::new(UringOptions::NODE).unwrap(), Layer::server(credentials.clone(), 4));
+        (Uring::new(UringOptions::from_environment()).unwrap(), Layer::server(credentials.clone(), 4));
     let mut driver = layer.over(&mut ring);
     let listener = driver.listen("127.0.0.1:0").unwrap();
     let address = driver.local_address(listener).unwrap();

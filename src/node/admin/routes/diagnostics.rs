@@ -6,7 +6,7 @@ use quorate_replica::events::{Event, log_lines};
 use quorate_replica::sync::env;
 use quorate_runtime::http::message::{Request, Response};
 use quorate_runtime::io::host::{self, Filesystem, Host};
-use quorate_runtime::io::{backend, process, profile};
+use quorate_runtime::io::{process, profile};
 use quorate_runtime::meter::{Figures, Metered, Report, Stage};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -67,7 +67,7 @@ pub(super) async fn describe(context: &Context) -> Response {
     let classes = groups.catalog.active().map(|class| (&class.prefix, class.protocol.name()));
     let description = json!({
         "node": config.member_id().get(), "version": env!("CARGO_PKG_VERSION"), "host": host,
-        "backend": if backend::is_epoll() { "epoll" } else { "io_uring" }, "durability": config.log.durability.name(),
+        "backend": if config.io.backend.is_epoll() { "epoll" } else { "io_uring" }, "durability": config.log.durability.name(),
         "settings": Value::from_iter(access.directory.explicit_settings()), "protocols": Value::from_iter(classes),
         "client": (!current.membership.witnesses.contains(config.node.id)).then_some(&config.own_member().client),
         "nodes": current.membership.nodes().len(),

@@ -3,12 +3,13 @@
 
 use super::*;
 use futures_lite::AsyncReadExt;
+use quorate_runtime::config::Backend;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
 fn on_both_backends(test: impl AsyncFn()) {
     block_on(test());
-    if !quorate_runtime::io::backend::is_epoll() {
+    if !Backend::from_environment().is_epoll() {
         glommio::LocalExecutorBuilder::default().io_memory(0).ring_depth(16).make().unwrap().run(test());
     }
 }

@@ -2,6 +2,7 @@
 //! kernel, and reports which it got.
 
 use super::error::{DriverError, Machine};
+use crate::config::Backend;
 use io_uring::{Builder, IoUring};
 use std::fmt;
 use std::time::Duration;
@@ -12,6 +13,8 @@ const SQPOLL_IDLE_MS: u32 = 5;
 /// The configuration of a core's ring. It determines all of a driver's memory use.
 #[derive(Clone, Copy, Debug)]
 pub struct UringOptions {
+    /// Whether the driver uses a ring at all.
+    pub backend: Backend,
     /// The size of the submission queue, at 80 bytes per entry. When it is full, the driver must enter the
     /// kernel.
     pub submissions: u32,
@@ -37,24 +40,34 @@ pub struct UringOptions {
 
 impl UringOptions {
     /// A node's defaults: 256 KiB of receive buffers and 32 KiB of registered memory.
-    pub const NODE: UringOptions = UringOptions {
-        submissions: 256,
-        completions: 2048,
-        // Of 16 buffers of 16 KiB, 32 of 8 KiB and 64 of 4 KiB, this choice used the least CPU with 64
-        // pipelining connections.
-        receive_buffers: 32,
-        receive_bytes: 8 * 1024,
-        write_buffers: 4,
-        write_bytes: 8 * 1024,
-        spin: false,
-        names_within: Duration::from_millis(20),
-        receive_bundles: true,
-    };
+    pub const fn node(backend: Backend) -> UringOptions {
+        UringOptions {
+            backend,
+            submissions: 256,
+            completions: 2048,
+            // Of 16 buffers of 16 KiB, 32 of 8 KiB and 64 of 4 KiB, this choice used the least CPU with 64
+            // pipelining connections.
+            receive_buffers: 32,
+            receive_bytes: 8 * 1024,
+            write_buffers: 4,
+            write_bytes: 8 * 1024,
+            spin: false,
+            names_within: Duration::from_millis(20),
+            receive_bundles: true,
+        }
+    }
+
+    /// Like `node`, for a program without a configuration file.
+    pub fn from_environment() -> UringOptions {
+        UringOptions::node(Backend::from_environment())
+    }
 }
 
 // Twenty nodes of one user fit into 8 MiB of lockable memory.
-const _: () =
-    assert!(UringOptions::NODE.write_buffers as usize * UringOptions::NODE.write_bytes < 384 * 1024);
+const _: () = {
+    let options = UringOptions::node(Backend::Uring);
+    assert!(options.write_buffers as usize * options.write_bytes < 384 * 1024);
+};
 
 /// How the kernel processes a ring's completions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -159,7 +172,8 @@ fn builder(mode: Mode, options: &UringOptions) -> Builder {
 
 /// Tries each of the three system calls, because a filter can refuse any of them.
 pub(crate) fn probe() -> Result<(), DriverError> {
-    let (ring, _) = build(&UringOptions { submissions: 4, completions: 8, ..UringOptions::NODE }, false)?;
+    let (ring, _) =
+        build(&UringOptions { submissions: 4, completions: 8, ..UringOptions::node(Backend::Uring) }, false)?;
     let used = ring.submit().and_then(|_| ring.submitter().register_probe(&mut io_uring::Probe::new()));
     used.map_err(|error| Machine::look().explain("the ring", error))
 }

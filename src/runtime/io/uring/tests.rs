@@ -6,6 +6,7 @@
 //! with later requests.
 
 use super::*;
+use crate::config::Backend;
 use crate::io::driver::Outcome;
 use crate::io::scratch::Scratch;
 use bytes::Bytes;
@@ -27,7 +28,7 @@ fn small() -> UringOptions {
         completions: 64,
         receive_buffers: 4,
         receive_bytes: 1024,
-        ..UringOptions::NODE
+        ..UringOptions::from_environment()
     }
 }
 
@@ -552,7 +553,7 @@ fn a_refused_write_gives_its_buffer_back() {
 /// Each row has a buffer size, and how many of ten such buffers are slices of the huge page.
 #[test]
 fn long_buffers_use_the_huge_page_until_it_runs_out_and_are_reused() {
-    let mut driver = TestDriver::new(UringOptions::NODE);
+    let mut driver = TestDriver::new(UringOptions::from_environment());
     for (bytes, parts) in [(65_536, 7), (260 << 10, 7), (1028 << 10, 4)].repeat(2) {
         let buffers: Vec<Buffer> = (0..10).map(|_| driver.buffer(bytes)).collect();
         assert_eq!(buffers.iter().take_while(|buffer| buffer.memory.is_part()).count(), parts);
@@ -563,7 +564,7 @@ fn long_buffers_use_the_huge_page_until_it_runs_out_and_are_reused() {
 
 #[test]
 fn the_registered_pool_is_small_and_its_buffers_are_reused() {
-    let mut driver = TestDriver::new(UringOptions::NODE);
+    let mut driver = TestDriver::new(UringOptions::from_environment());
     let registered = driver.capabilities().registered_bytes;
     assert!(registered < 384 * 1024);
     let buffers: Vec<Buffer> = (0..6).map(|_| driver.buffer(4096)).collect();
@@ -573,7 +574,7 @@ fn the_registered_pool_is_small_and_its_buffers_are_reused() {
     let again: Vec<Buffer> = (0..6).map(|_| driver.buffer(4096)).collect();
     assert_eq!(count(&again) * 8 * 1024, registered);
     // Another driver's buffer is written as an unregistered one.
-    let mut other = TestDriver::new(UringOptions::NODE);
+    let mut other = TestDriver::new(UringOptions::from_environment());
     let scratch = Scratch::new("foreign");
     let file = other
         .open(&scratch.path().join("file"), OpenOptions { create: true, write: true, direct: true })
@@ -634,7 +635,7 @@ fn park_ends_at_its_deadline_and_not_before() {
             driver.park(Some(until));
         }
         assert!(until <= driver.now());
-        let polls = spin && crate::io::backend::is_epoll();
+        let polls = spin && Backend::from_environment().is_epoll();
         assert!(polls || driver.counters().enters < 10, "{:?}", driver.counters());
         // A deadline that has already passed does not make it wait.
         driver.park(Some(start));
@@ -644,7 +645,7 @@ fn park_ends_at_its_deadline_and_not_before() {
 
 #[test]
 fn an_idle_reap_does_not_enter_the_kernel() {
-    if crate::io::backend::is_epoll() {
+    if Backend::from_environment().is_epoll() {
         return eprintln!("left out: this tests the submission queue of io_uring");
     }
     let (mut driver, fd, _client) = connected(small());
@@ -659,7 +660,7 @@ fn an_idle_reap_does_not_enter_the_kernel() {
 
 #[test]
 fn a_write_is_held_for_one_turn_and_submitted_with_the_next_turns_messages() {
-    if crate::io::backend::is_epoll() {
+    if Backend::from_environment().is_epoll() {
         return eprintln!("left out: this tests the submission queue of io_uring");
     }
     let scratch = Scratch::new("waits");
@@ -714,18 +715,18 @@ fn a_driver_with_everything_outstanding_can_be_dropped() {
 
 #[test]
 fn the_start_line_names_mode_and_kernel() {
-    let driver = TestDriver::new(UringOptions::NODE);
+    let driver = TestDriver::new(UringOptions::from_environment());
     let line = driver.capabilities().to_string();
     assert!(line.contains(&driver.capabilities().kernel) && line.contains("task run"), "{line}");
 }
 
 #[test]
 fn a_refused_connect_cancels_no_held_write() {
-    if crate::io::backend::is_epoll() {
+    if Backend::from_environment().is_epoll() {
         return eprintln!("left out: this tests the submission queue of io_uring");
     }
     let scratch = Scratch::new("linked");
-    let mut driver = TestDriver::new(UringOptions::NODE);
+    let mut driver = TestDriver::new(UringOptions::from_environment());
     let options = OpenOptions { create: true, write: true, direct: true };
     let file = driver.open(&scratch.path().join("file"), options).unwrap();
     let address = scratch.path().join("nobody").to_str().unwrap().to_string();

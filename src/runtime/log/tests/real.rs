@@ -19,7 +19,7 @@ impl Drop for Data {
 /// One run of a node: opens the superblock, recovers, appends `count` entries, and stops without a clean
 /// shutdown. Returns the run's number and the recovered records.
 fn run_node(data: &Data, count: u64) -> (u64, Vec<Stored>) {
-    let mut driver = Uring::new(UringOptions::NODE).unwrap();
+    let mut driver = Uring::new(UringOptions::from_environment()).unwrap();
     let mut block = Superblock::open(&mut driver, &data.0, identity(), [1; 32]).unwrap();
     let options = Options {
         segment_bytes: 4 << 20,
@@ -66,7 +66,7 @@ fn the_archive_is_written_compacted_and_recovered_on_a_real_disk() {
     let data = Data(std::env::temp_dir().join(format!("quorate-log-archive-{}", std::process::id())));
     std::fs::create_dir_all(&data.0).unwrap();
     let options = |generation| Options { directory: data.0.clone(), ..options(generation) };
-    let mut driver = Uring::new(UringOptions::NODE).unwrap();
+    let mut driver = Uring::new(UringOptions::from_environment()).unwrap();
     let mut log = Log::recover(&mut driver, options(1), &mut |_| {}).unwrap();
     log.start(1, &mut driver).unwrap();
     let (mut script, mut taken, mut completions) = (World::new(), 0, Vec::new());
