@@ -51,11 +51,9 @@ impl Settings {
         layers.add_member_file()?;
         Ok(layers)
     }
-    /// Resolves the layers into a validated configuration, and applies the settings that hold for the whole process.
+    /// Resolves the layers into a validated configuration.
     pub fn resolve(&self) -> Result<Resolved, Failure> {
-        let config = self.layers()?.resolve()?;
-        quorate_node::startup::reload::configure_process(&config);
-        Ok(config)
+        Ok(self.layers()?.resolve()?)
     }
     /// Whether log lines on standard error are JSON. This also works, as far as possible, with invalid
     /// settings.

@@ -35,14 +35,14 @@ use quorate_front::replies::plan::Settled;
 use quorate_front::{Extent, Facts, FrontEnds, Member, Reply, Take, TakePorts, UserSource, View, exchange};
 use quorate_replica::agent::NodeAgent;
 use quorate_replica::error::{RunError, machine};
-use quorate_replica::events::log_lines::{LogFormat, LogLines};
+use quorate_replica::events::log_lines::LogLines;
 use quorate_replica::events::{Event, EventSink};
 use quorate_replica::groups::Directory;
 use quorate_replica::identity::members;
 use quorate_replica::sizes::Sizes;
 use quorate_replica::status::{Facts as StatusFacts, Status};
 use quorate_runtime::auth::Open;
-use quorate_runtime::config::{ClientAuth, LineFormat, Resolved};
+use quorate_runtime::config::{ClientAuth, Resolved};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::port::SharedPort;
 use quorate_runtime::io::{Driver, SystemEntropy, Uring, wait};
@@ -113,13 +113,9 @@ impl NativeClientSetup {
     /// Runs the client until a signal stops it. SIGHUP reloads settings from `source`.
     pub fn run(&self, source: Option<Source>, announce: impl FnOnce(NodeId)) -> Result<(), RunError> {
         let id = self.listed()?;
-        let format = match self.config.log_lines.format {
-            LineFormat::Text => LogFormat::Text,
-            LineFormat::Json => LogFormat::Json,
-        };
-        let (events, lines) = LogLines::start(format, id.0)
+        let (events, lines) = LogLines::start(&self.config.log_lines, id.0)
             .map_err(machine("cannot start the logging thread", "raise the process limit (ulimit -u)"))?;
-        let ended = self.run_until_stopped(id, source, &events, announce);
+        let ended = self.run_until_stopped(id, source, &lines, &events, announce);
         drop(events);
         lines.join();
         ended
@@ -157,6 +153,7 @@ impl NativeClientSetup {
         &self,
         id: NodeId,
         mut source: Option<Source>,
+        lines: &LogLines,
         events: &EventSink,
         announce: impl FnOnce(NodeId),
     ) -> Result<(), RunError> {
@@ -175,7 +172,7 @@ impl NativeClientSetup {
                     recv(hangups) -> _ => (),
                 }
                 if let Some((source, front_ends)) = source.as_mut().zip(shared.front_ends.get()) {
-                    source.reload(Target::NativeClient { front_ends, listen: &self.listen }, events);
+                    source.reload(Target::NativeClient { front_ends, listen: &self.listen }, lines, events);
                     doorbell.ring();
                 }
             }

@@ -21,11 +21,11 @@ use quorate_control::backup::continuous;
 use quorate_core::base::NodeId;
 use quorate_replica::byzantine::AttackPlan;
 use quorate_replica::error::{MORE_PROCESSES, RunError, machine};
-use quorate_replica::events::log_lines::{LogFormat, LogLines};
+use quorate_replica::events::log_lines::LogLines;
 use quorate_replica::events::{Event, EventSink};
 use quorate_replica::sync::env;
 use quorate_replica::{groups, identity};
-use quorate_runtime::config::{LineFormat, Resolved};
+use quorate_runtime::config::Resolved;
 use quorate_runtime::io::{process, restart, wait};
 use quorate_runtime::log::{FORMAT_VERSION, superblock};
 use recovery::BootedShard;
@@ -75,14 +75,10 @@ pub fn run(
     let _alone = superblock::lock(&config.node.dir)?;
     startup::safeguards::check_not_rolled_back(&config.node.dir)?;
     identity::members::check_not_removed(&config)?;
-    let format = match config.log_lines.format {
-        LineFormat::Text => LogFormat::Text,
-        LineFormat::Json => LogFormat::Json,
-    };
-    let (events, lines) = LogLines::start(format, config.node.id.0)
+    let (events, lines) = LogLines::start(&config.log_lines, config.node.id.0)
         .map_err(machine("cannot start the logging thread", MORE_PROCESSES))?;
     let mut next = Next::End;
-    let ended = run_until_stopped(&config, source, attack_plan, &events, (announce, &mut next));
+    let ended = run_until_stopped(&config, source, attack_plan, &lines, &events, (announce, &mut next));
     if let Err(why) = &ended
         && let Err(error) = startup::safeguards::record_refusal(&config.node.dir, why)
     {
@@ -130,6 +126,7 @@ fn run_until_stopped(
     config: &Resolved,
     mut source: Option<reload::Source>,
     attack_plan: Option<AttackPlan>,
+    lines: &LogLines,
     events: &EventSink,
     (announce, next): (impl FnOnce(&Ready), &mut Next),
 ) -> Result<(), RunError> {
@@ -175,7 +172,8 @@ fn run_until_stopped(
         admin: ready.admin.to_string(),
         kernel: with_placement(&threads.ring, source.as_ref()),
     });
-    let mut reload = || source.iter_mut().for_each(|it| it.reload(reload::Target::Node(&directory), events));
+    let mut reload =
+        || source.iter_mut().for_each(|it| it.reload(reload::Target::Node(&directory), lines, events));
     let ends = [&node.removed, &directory.storage().damage.restarts.1];
     let ended = threads.wait(&signals, ends, (&hangups, &mut reload));
     *next = Next::after(&ended, &directory, events);

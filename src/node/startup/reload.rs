@@ -2,7 +2,8 @@
 
 use super::wiring::client_options;
 use quorate_front::FrontEnds;
-use quorate_replica::events::{Event, EventSink, log_lines};
+use quorate_replica::events::log_lines::LogLines;
+use quorate_replica::events::{Event, EventSink};
 use quorate_replica::groups::Directory;
 use quorate_runtime::config::{ClientCerts, Layers, Resolved, is_local};
 use quorate_runtime::http::token;
@@ -35,11 +36,6 @@ pub(crate) enum Target<'a> {
     NativeClient { front_ends: &'a FrontEnds, listen: &'a str },
 }
 
-/// Applies the log level.
-pub fn configure_process(config: &Resolved) {
-    log_lines::set_severity_min(config.log_lines.level);
-}
-
 /// Fails if anybody who reaches `listen` could use a native client without logging in.
 pub fn check_protected(config: &Resolved, listen: &str) -> Result<(), String> {
     let needs_certificate = config.tls.as_ref().is_some_and(|tls| tls.client_certs == ClientCerts::Required);
@@ -53,17 +49,17 @@ pub fn check_protected(config: &Resolved, listen: &str) -> Result<(), String> {
 
 impl Source<'_> {
     /// Reloads the tokens and settings, and logs the outcome.
-    pub(crate) fn reload(&mut self, target: Target, events: &EventSink) {
+    pub(crate) fn reload(&mut self, target: Target, lines: &LogLines, events: &EventSink) {
         for error in token::reload() {
             events.emit(Event::Warning { what: format!("{error}; the previous token stays in use") });
         }
-        let outcome = self.apply(target).unwrap_or_else(|why| {
+        let outcome = self.apply(target, lines).unwrap_or_else(|why| {
             format!("the previous settings stay in use, and a restart would fail: {why}")
         });
         events.emit(Event::Warning { what: format!("SIGHUP: {outcome}") });
     }
 
-    fn apply(&mut self, target: Target) -> Result<String, String> {
+    fn apply(&mut self, target: Target, lines: &LogLines) -> Result<String, String> {
         let new = (self.read)()?;
         new.resolve().map_err(|error| error.to_string())?;
         let changed =
@@ -91,7 +87,7 @@ impl Source<'_> {
                 &["the password"]
             }
         };
-        configure_process(&config);
+        lines.set_level(config.log_lines.level);
         self.layers = mixed;
         let restart_keys = if restart_keys.is_empty() {
             String::new()

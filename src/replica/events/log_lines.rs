@@ -5,7 +5,8 @@
 
 use super::{EventSink, Field, Severity, TimedEvent};
 use crossbeam::channel::{Receiver, Sender, after, bounded, never, select};
-use quorate_core::base::{SortedMap, lock};
+use quorate_core::base::{Latest, SortedMap, lock};
+use quorate_runtime::config::{self, LineFormat};
 use serde_json::{Map, Value, json};
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -21,19 +22,12 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 const RECENT_MAX: usize = 1000;
 
-static SEVERITY_MIN: Mutex<Severity> = Mutex::new(Severity::Info);
 /// The most recent events of this process, of every severity.
 pub static RECENT: Mutex<VecDeque<TimedEvent>> = Mutex::new(VecDeque::new());
 
-/// Applies the setting `log_lines.level`.
-pub fn set_severity_min(name: &str) {
-    *lock(&SEVERITY_MIN) =
-        [Severity::Warn, Severity::Error].into_iter().find(|it| it.name() == name).unwrap_or(Severity::Info);
-}
-
 /// `RECENT` as text.
 pub fn recent_lines(node: u8) -> String {
-    let writer = Writer::new(LogFormat::Text, node);
+    let writer = Writer::new(LineFormat::Text, node);
     lock(&RECENT)
         .iter()
         .map(|TimedEvent { at, event }| {
@@ -42,34 +36,33 @@ pub fn recent_lines(node: u8) -> String {
         .collect()
 }
 
-/// The format of log lines.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum LogFormat {
-    /// `time level event key=value ...`
-    #[default]
-    Text,
-    /// One JSON object per line.
-    Json,
-}
-
 /// The thread that writes lines.
 pub struct LogLines {
     thread: JoinHandle<()>,
     /// Dropped to stop the thread. Some sinks outlive the node, such as the one in the admin endpoint's
     /// executor.
     end: Sender<()>,
+    severity_min: Latest<Severity>,
 }
 
 impl LogLines {
     /// Starts the thread.
-    pub fn start(format: LogFormat, node: u8) -> io::Result<(EventSink, LogLines)> {
+    pub fn start(settings: &config::LogLines, node: u8) -> io::Result<(EventSink, LogLines)> {
         let (sink, receiver) = EventSink::new();
         let (end, ended) = bounded(0);
+        let writer = Writer::new(settings.format, node);
+        let severity_min = writer.severity_min.clone();
+        severity_min.put(severity_of(settings.level));
         let thread = std::thread::Builder::new()
             .name("events".into())
             .stack_size(256 * 1024)
-            .spawn(move || write_all(&receiver, &ended, Writer::new(format, node), &mut io::stderr()))?;
-        Ok((sink, LogLines { thread, end }))
+            .spawn(move || write_all(&receiver, &ended, writer, &mut io::stderr()))?;
+        Ok((sink, LogLines { thread, end, severity_min }))
+    }
+
+    /// Applies a new value of `log_lines.level`.
+    pub fn set_level(&self, level: &str) {
+        self.severity_min.put(severity_of(level));
     }
 
     /// Stops the thread after it has written the queued events.
@@ -78,6 +71,10 @@ impl LogLines {
         // A panic in the thread leaves no state to clean up.
         let _ = self.thread.join();
     }
+}
+
+fn severity_of(level: &str) -> Severity {
+    [Severity::Warn, Severity::Error].into_iter().find(|it| it.name() == level).unwrap_or(Severity::Info)
 }
 
 fn write_all(receiver: &Receiver<TimedEvent>, ended: &Receiver<()>, mut writer: Writer, out: &mut dyn Write) {
@@ -103,8 +100,10 @@ fn write_all(receiver: &Receiver<TimedEvent>, ended: &Receiver<()>, mut writer: 
 
 /// Formats lines and limits their rate.
 struct Writer {
-    format: LogFormat,
+    format: LineFormat,
     node: u8,
+    /// Less severe events go only to `RECENT`.
+    severity_min: Latest<Severity>,
     kinds: SortedMap<&'static str, Rate>,
 }
 
@@ -118,8 +117,8 @@ struct Rate {
 }
 
 impl Writer {
-    fn new(format: LogFormat, node: u8) -> Writer {
-        Writer { format, node, kinds: SortedMap::new() }
+    fn new(format: LineFormat, node: u8) -> Writer {
+        Writer { format, node, severity_min: Latest::new(Severity::Info), kinds: SortedMap::new() }
     }
 
     fn holds_back(&self) -> bool {
@@ -131,7 +130,7 @@ impl Writer {
         let fresh = || Rate { allowed: BURST, refilled: timed.at, held_back: 0 };
         let rate = self.kinds.entry(timed.event.kind()).or_insert_with(fresh);
         rate.refill(timed.at);
-        let is_shown = *lock(&SEVERITY_MIN) <= timed.event.severity();
+        let is_shown = *self.severity_min.latest() <= timed.event.severity();
         if rate.allowed == 0 {
             rate.held_back += u64::from(is_shown);
             return String::new();
@@ -178,8 +177,8 @@ impl Writer {
         fields: &[(&'static str, Field<'_>)],
     ) -> String {
         match self.format {
-            LogFormat::Text => self.render_text(at, severity, kind, fields),
-            LogFormat::Json => self.render_json(at, severity, kind, fields),
+            LineFormat::Text => self.render_text(at, severity, kind, fields),
+            LineFormat::Json => self.render_json(at, severity, kind, fields),
         }
     }
 
@@ -281,14 +280,14 @@ mod tests {
 
     #[test]
     fn an_event_is_one_line_whatever_it_holds() {
-        let mut text = Writer::new(LogFormat::Text, 3);
+        let mut text = Writer::new(LineFormat::Text, 3);
         let expected =
             "2026-11-21T04:34:56.789Z warn  refused node=3 who=\"a b\\n\\\"c\\\"\" why=\"no key\"\n";
         assert_eq!(text.line(&refused(0)), expected);
         let stall = Event::Stall { agent: "store".into(), took: Duration::from_micros(12_345) };
         let expected = "2026-11-21T04:34:56.789Z warn  stall node=3 agent=store ms=12.345\n";
         assert_eq!(text.line(&TimedEvent { at: at(0), event: stall }), expected);
-        let mut json = Writer::new(LogFormat::Json, 3);
+        let mut json = Writer::new(LineFormat::Json, 3);
         let line = json.line(&refused(0));
         assert_eq!(line.matches('\n').count(), 1);
         let value: Value = serde_json::from_str(&line).unwrap();
@@ -299,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_flood_of_one_kind_is_held_back_and_counted() {
-        let mut writer = Writer::new(LogFormat::Text, 1);
+        let mut writer = Writer::new(LineFormat::Text, 1);
         let lines = (0..100).filter(|_| !writer.line(&refused(0)).is_empty()).count() as u64;
         assert_eq!(lines, BURST);
         let other =
@@ -323,7 +322,7 @@ mod tests {
         drop(sink);
         let mut out = Vec::new();
         let (_keep_alive, ended) = bounded(0);
-        write_all(&receiver, &ended, Writer::new(LogFormat::Text, 1), &mut out);
+        write_all(&receiver, &ended, Writer::new(LineFormat::Text, 1), &mut out);
         let text = String::from_utf8(out).unwrap();
         assert_eq!(text.matches(" refused node=1 ").count(), 20);
         assert!(text.ends_with("of=refused lines=10\n"), "{text}");
