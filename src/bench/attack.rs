@@ -6,7 +6,7 @@ use super::record::{TICK, Tick};
 use crate::report::AttackReport;
 use crate::units::grouped;
 use quorate_consensus::pbft::attacks;
-use quorate_runtime::http::client::Client;
+use quorate_runtime::http::client::{Access, Client};
 use quorate_runtime::io::process;
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ pub struct Group<'a> {
     pub admins: &'a [String],
     /// The index of the current leader.
     pub leader: usize,
+    /// How to reach the admin endpoints.
+    pub access: &'a Access,
 }
 
 /// Which processes attack, and when. Times count from the start of the measured time.
@@ -43,6 +45,7 @@ pub struct Attack {
     pub attackers: Vec<u32>,
     /// The attackers' admin endpoints.
     admins: Vec<String>,
+    access: Access,
     /// A correct primary that is paused for a while, if the attack targets a view change.
     paused: Option<u32>,
     /// A correct node that is paused until the attack begins, if the attack targets state transfer. The node
@@ -68,6 +71,7 @@ impl Attack {
             name: name.to_string(),
             attackers: places().map(|place| group.processes[place]).collect(),
             admins: places().map(|place| group.admins[place].clone()).collect(),
+            access: group.access.clone(),
             paused: is_of_new_view.then(|| group.processes[group.leader]),
             // Choose the node whose turn as primary comes last.
             absent: is_of_state.then(|| group.processes[(group.leader + nodes - 1) % nodes]),
@@ -108,7 +112,7 @@ impl Attack {
     /// counts as 0.
     fn faulty_actions(&self) -> u64 {
         let count = |admin: &String| {
-            let text = Client::new(admin, METRICS_TIMEOUT, None)
+            let text = Client::reader(admin, METRICS_TIMEOUT, &self.access)
                 .get("/metrics")
                 .map_or(String::new(), |reply| reply.body);
             let lines = text.lines().filter(|line| line.starts_with("quorate_lies_total"));
@@ -189,7 +193,12 @@ mod tests {
     #[test]
     fn attackers_are_the_current_or_the_next_primaries() {
         let admins: Vec<String> = (0..7).map(|node| format!("node{node}")).collect();
-        let group = Group { processes: &[10, 11, 12, 13, 14, 15, 16], admins: &admins, leader: 6 };
+        let group = Group {
+            processes: &[10, 11, 12, 13, 14, 15, 16],
+            admins: &admins,
+            leader: 6,
+            access: &Access::plain(),
+        };
         let attack = |name| Attack::amid(name, &group, Duration::from_secs(3));
         assert_eq!((attack("silent").attackers, attack("silent").paused), (vec![16, 10], None));
         let omits = attack("omits-prepared");
@@ -215,7 +224,12 @@ mod tests {
         };
         let tick = |place: u32| Tick { at: TICK * place, ok: ok(place), ..Tick::default() };
         let ticks: Vec<Tick> = (0..90).map(tick).collect();
-        let group = Group { processes: &[0; 4], admins: &[const { String::new() }; 4], leader: 3 };
+        let group = Group {
+            processes: &[0; 4],
+            admins: &[const { String::new() }; 4],
+            leader: 3,
+            access: &Access::plain(),
+        };
         let endured = Attack::amid("silent", &group, Duration::from_secs(9)).evaluate(&ticks);
         assert_eq!((endured.calm_per_s, endured.attacked_per_s), (1000.0, 600.0));
         assert_eq!((endured.pause_ms, endured.back_amid_ms), (1000.0, None));

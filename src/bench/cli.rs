@@ -394,6 +394,7 @@ impl BenchArgs {
             mix: self.mix(),
             arrivals: self.arrivals.unwrap_or(usual),
             admins: self.admins.clone(),
+            access: self.remote.access.clone(),
             script: self.script().cloned(),
             user: self.remote.user.clone(),
             team: self.remote.team()?,

@@ -8,7 +8,7 @@ use super::report::AtRest;
 use super::topology::{LOAD_CLASS, Topology};
 use crate::error::GenerateError;
 use quorate_core::base::Instant;
-use quorate_runtime::http::client::Client;
+use quorate_runtime::http::client::{Access, Client};
 use quorate_runtime::io::wait;
 use quorate_runtime::io::{clock, process};
 use std::io::{self, BufRead, BufReader, Write};
@@ -37,20 +37,22 @@ pub(super) fn await_all(
     observer: &dyn Observer,
 ) -> Result<usize, LoadError> {
     if topology.regions.is_some() {
-        await_serving(&cluster.endpoints()[0], topology.busy_probes(), &|| observer.is_interrupted())?;
-        return Ok(regional_leader(&cluster.admins(), topology));
+        await_serving(&cluster.endpoints()[0], topology.busy_probes(), cluster.access(), &|| {
+            observer.is_interrupted()
+        })?;
+        return Ok(regional_leader(&cluster.admins(), topology, cluster.access()));
     }
     if topology.busy() + topology.idle() == 1 && !is_leaderless {
         return cluster.wait_leader(Duration::ZERO);
     }
     let probes = [topology.busy_probes(), topology.idle_probes()].concat();
-    await_serving(&cluster.endpoints()[0], probes, &|| observer.is_interrupted())?;
-    Ok(if is_leaderless { 0 } else { leaders(&cluster.admins(), 1)?[0] })
+    await_serving(&cluster.endpoints()[0], probes, cluster.access(), &|| observer.is_interrupted())?;
+    Ok(if is_leaderless { 0 } else { leaders(&cluster.admins(), 1, cluster.access())?[0] })
 }
 
 /// The index of the node that leads the load's class, if that is in the first region; otherwise of the first node.
-fn regional_leader(admins: &[String], topology: Topology) -> usize {
-    let reply = Client::new(&admins[0], REPLY_WITHIN, None).get(&format!("/groups?group={LOAD_CLASS}"));
+fn regional_leader(admins: &[String], topology: Topology, access: &Access) -> usize {
+    let reply = Client::reader(&admins[0], REPLY_WITHIN, access).get(&format!("/groups?group={LOAD_CLASS}"));
     let list: serde_json::Value =
         reply.ok().and_then(|reply| serde_json::from_str(&reply.body).ok()).unwrap_or_default();
     let index = list["groups"][0]["leader"].as_u64().and_then(|id| (id as usize).checked_sub(1));
@@ -58,12 +60,17 @@ fn regional_leader(admins: &[String], topology: Topology) -> usize {
 }
 
 /// Waits until the group of each key has committed a write. The write deletes that key, so it leaves nothing behind.
-fn await_serving(endpoint: &str, mut keys: Vec<String>, stop: &dyn Fn() -> bool) -> Result<(), LoadError> {
+fn await_serving(
+    endpoint: &str,
+    mut keys: Vec<String>,
+    access: &Access,
+    stop: &dyn Fn() -> bool,
+) -> Result<(), LoadError> {
     let limit = clock::monotonic().after(SERVE_WITHIN);
     let mut last_error = String::new();
     while !keys.is_empty() {
         let mut served = vec![false; keys.len()];
-        if let Err(error) = probe(endpoint, &keys, &mut served, &mut last_error) {
+        if let Err(error) = probe(endpoint, &keys, &mut served, &mut last_error, access) {
             last_error = error.to_string();
         }
         let mut served = served.into_iter();
@@ -82,8 +89,14 @@ fn await_serving(endpoint: &str, mut keys: Vec<String>, stop: &dyn Fn() -> bool)
 }
 
 /// Deletes each key, and sets its flag in `served` if that has succeeded.
-fn probe(endpoint: &str, keys: &[String], served: &mut [bool], last_error: &mut String) -> io::Result<()> {
-    let mut stream = BufReader::new(crate::node_info::connect_with(endpoint, REPLY_WITHIN)?);
+fn probe(
+    endpoint: &str,
+    keys: &[String],
+    served: &mut [bool],
+    last_error: &mut String,
+    access: &Access,
+) -> io::Result<()> {
+    let mut stream = BufReader::new(crate::node_info::connect_with(endpoint, REPLY_WITHIN, access)?);
     let reply =
         |stream: &mut BufReader<_>| stream.lines().next().unwrap_or(Err(io::ErrorKind::UnexpectedEof.into()));
     stream.get_mut().write_all(super::connection::RELAXED_ORDER)?;
@@ -111,7 +124,13 @@ pub(super) struct Recovery {
 
 impl Recovery {
     /// `endpoint` must survive the kill.
-    pub fn watch(endpoint: String, keys: Vec<String>, victim: u32, killed_at: KilledAt) -> Recovery {
+    pub fn watch(
+        endpoint: String,
+        keys: Vec<String>,
+        victim: u32,
+        killed_at: KilledAt,
+        access: Access,
+    ) -> Recovery {
         let is_cancelled = Arc::new(AtomicBool::new(false));
         let flag = is_cancelled.clone();
         let thread = std::thread::spawn(move || {
@@ -124,7 +143,7 @@ impl Recovery {
             if stop() && !is_dead() {
                 return Err(GenerateError::Interrupted.into());
             }
-            await_serving(&endpoint, keys, &stop)?;
+            await_serving(&endpoint, keys, &access, &stop)?;
             Ok(clock::monotonic().since(Instant(killed_at.load(Ordering::Relaxed))))
         });
         Recovery { thread: Some(thread), is_cancelled }
@@ -143,8 +162,8 @@ impl Drop for Recovery {
 }
 
 /// The index of the node that leads each of the first `count` groups, once no node leads two more of them than another.
-pub(super) fn leaders(admins: &[String], count: u32) -> Result<Vec<usize>, LoadError> {
-    let client = Client::new(&admins[0], REPLY_WITHIN, None);
+pub(super) fn leaders(admins: &[String], count: u32, access: &Access) -> Result<Vec<usize>, LoadError> {
+    let client = Client::reader(&admins[0], REPLY_WITHIN, access);
     let ask = || -> Result<Vec<usize>, String> {
         let reply = client.get(&format!("/groups?limit={count}")).map_err(|error| error.to_string())?;
         let list: serde_json::Value = serde_json::from_str(&reply.body).unwrap_or_default();

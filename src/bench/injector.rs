@@ -104,7 +104,7 @@ impl Injector<'_> {
             let nodes: Vec<usize> = (0..self.active.len()).filter(is_reachable).collect();
             let all = self.cluster.endpoints();
             let endpoints: Vec<String> = nodes.iter().map(|node| all[*node].clone()).collect();
-            node_info::leader(&endpoints, None).ok().map(|place| nodes[place])
+            node_info::leader(&endpoints, None, self.cluster.access()).ok().map(|place| nodes[place])
         };
         match victim {
             Victim::Node(node) => Some(node).filter(is_healthy),

@@ -13,8 +13,8 @@ use crate::node_info;
 use quorate_core::base::Prng;
 use quorate_runtime::config::cores::Cores;
 use quorate_runtime::config::{Layers, ProtocolKind, groups, units};
-use quorate_runtime::http::client::Client;
 use quorate_runtime::http::client::HTTP_TIMEOUT;
+use quorate_runtime::http::client::{Access, Client};
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::clock;
 use quorate_runtime::io::wait;
@@ -60,6 +60,8 @@ pub(crate) struct ClusterOptions {
     pub attack: Option<String>,
     /// The seed that selects a variant of the attack (`--byzantine-seed`).
     pub variant: u64,
+    /// How to reach the nodes. It must agree with the TLS settings in `set`.
+    pub access: Access,
 }
 
 /// A running cluster.
@@ -204,7 +206,7 @@ impl Cluster {
         let initial = || setting(&self.options.set, "log.flush_delay");
         let delay = delay.map(units::show_duration).or_else(initial).unwrap_or_default();
         let token = Token::read(&self.token_file).map_err(|error| failed(error.to_string()))?;
-        let client = Client::new(&self.nodes[index].admin, HTTP_TIMEOUT, Some(token));
+        let client = Client::new(&self.nodes[index].admin, HTTP_TIMEOUT, &self.access().with_token(token));
         let path = format!("/flush-delay?to={}", delay.replace(' ', ""));
         client.post(&path).map(drop).map_err(|error| failed(error.to_string()))
     }
@@ -226,11 +228,21 @@ impl Cluster {
         Ok(())
     }
 
+    /// How to reach the nodes.
+    pub fn access(&self) -> &Access {
+        &self.options.access
+    }
+
     /// Returns the index of the leader's endpoint, waiting at most `timeout` for a leader.
     pub fn wait_leader(&self, timeout: Duration) -> Result<usize, LoadError> {
         let endpoints = self.endpoints();
-        wait::poll(timeout, LEADER_POLL_INTERVAL, || node_info::leader(&endpoints, None), Result::is_ok)
-            .map_err(|last| LoadError::NoLeader { endpoints: endpoints.join(", "), last })
+        wait::poll(
+            timeout,
+            LEADER_POLL_INTERVAL,
+            || node_info::leader(&endpoints, None, self.access()),
+            Result::is_ok,
+        )
+        .map_err(|last| LoadError::NoLeader { endpoints: endpoints.join(", "), last })
     }
 }
 

@@ -45,9 +45,13 @@ pub(super) fn connect(endpoint: &str) -> io::Result<Box<dyn Stream>> {
 }
 
 /// A connection to a server under test, over TLS if the bench uses that. It waits at most `timeout` for an answer.
-pub(super) fn connect_with(endpoint: &str, timeout: Duration) -> io::Result<Box<dyn Stream>> {
+pub(super) fn connect_with(
+    endpoint: &str,
+    timeout: Duration,
+    access: &Access,
+) -> io::Result<Box<dyn Stream>> {
     let stream = connect_plain(endpoint, timeout)?;
-    match Access::current().tls.filter(|_| !endpoint.contains('/')) {
+    match access.connector().filter(|_| !endpoint.contains('/')) {
         Some(connector) => Ok(Box::new(connector.connect(endpoint, stream)?)),
         None => Ok(stream),
     }
@@ -74,8 +78,9 @@ pub(super) fn connect_tcp(endpoint: &str, timeout: Duration) -> io::Result<TcpSt
 }
 
 /// The text of `INFO` from an endpoint.
-pub fn info(endpoint: &str, password: Option<&str>) -> io::Result<String> {
-    let reply = Session::open(endpoint, auth_command(None, password), TIMEOUT)?.call(&command(&[b"INFO"]))?;
+pub fn info(endpoint: &str, password: Option<&str>, access: &Access) -> io::Result<String> {
+    let reply =
+        Session::open(endpoint, auth_command(None, password), TIMEOUT, access)?.call(&command(&[b"INFO"]))?;
     let text = read::bulk(&reply).ok_or_else(|| io::Error::other("the reply to INFO is not a string"))?;
     String::from_utf8(text.into()).map_err(io::Error::other)
 }
@@ -84,8 +89,13 @@ pub fn info(endpoint: &str, password: Option<&str>) -> io::Result<String> {
 pub(super) struct Session(Box<dyn Stream>);
 
 impl Session {
-    pub fn open(endpoint: &str, login: Option<Vec<u8>>, timeout: Duration) -> io::Result<Session> {
-        let mut session = Session(connect_with(endpoint, timeout)?);
+    pub fn open(
+        endpoint: &str,
+        login: Option<Vec<u8>>,
+        timeout: Duration,
+        access: &Access,
+    ) -> io::Result<Session> {
+        let mut session = Session(connect_with(endpoint, timeout, access)?);
         login.map(|login| session.call(&login)).transpose().map(|_| session)
     }
 
@@ -109,10 +119,10 @@ impl Session {
 
 /// Returns the index of the first endpoint whose `INFO` has `role:master`. If there is none, the error holds
 /// the last answer.
-pub fn leader(endpoints: &[String], password: Option<&str>) -> Result<usize, String> {
+pub fn leader(endpoints: &[String], password: Option<&str>, access: &Access) -> Result<usize, String> {
     let mut last = String::from("no endpoints");
     for (index, endpoint) in endpoints.iter().enumerate() {
-        match info(endpoint, password) {
+        match info(endpoint, password, access) {
             Ok(text) if text.lines().any(|line| line.trim_end() == "role:master") => return Ok(index),
             Ok(text) => {
                 let role =

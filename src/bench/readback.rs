@@ -9,6 +9,7 @@ use super::workload::{Asked, Workload};
 use crate::history::{HistoryRecorder, Recording};
 use crate::node_info;
 use bytes::BytesMut;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::io::clock;
 use quorate_runtime::io::wait;
 use std::io::{Read, Write};
@@ -30,6 +31,7 @@ pub(super) fn read_back(
     setup: Setup<'_>,
     plan: &Plan,
     endpoints: &[String],
+    access: &Access,
     keys: &[u64],
     history: &mut dyn HistoryRecorder,
 ) -> Result<(), LoadError> {
@@ -37,6 +39,7 @@ pub(super) fn read_back(
         workload: Workload::over_groups(plan, 0, setup.infixes),
         relaxed_order: setup.relaxed_order || 1 < setup.infixes.len(),
         timeout: setup.timeout,
+        access: access.clone(),
         // Use a client id that none of the load's connections has.
         recording: Recording::new(history, plan.connections + 1),
         client: plan.connections,
@@ -68,6 +71,7 @@ struct Reader<'a> {
     /// other.
     relaxed_order: bool,
     timeout: Duration,
+    access: Access,
     recording: Recording<'a>,
     /// The client id under which the reads are recorded.
     client: usize,
@@ -76,7 +80,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     /// Reads these keys, and returns those whose read failed.
     fn read(&mut self, endpoint: &str, login: Option<Vec<u8>>, keys: &[u64]) -> std::io::Result<Vec<u64>> {
-        let mut stream = node_info::connect_with(endpoint, self.timeout)?;
+        let mut stream = node_info::connect_with(endpoint, self.timeout, &self.access)?;
         let mut out = BytesMut::new();
         if let Some(login) = &login {
             out.extend_from_slice(login);

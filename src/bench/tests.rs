@@ -15,6 +15,7 @@ use crate::workload::mix::Mix;
 use quorate_core::base::{GROUP_ONE, View};
 use quorate_core::wire::codec::{self, HeaderBuffer};
 use quorate_core::wire::{Message, frame, pbft};
+use quorate_runtime::http::client::Access;
 use quorate_runtime::io::{Uring, UringOptions};
 use std::collections::{HashMap, HashSet};
 use std::io::{BufRead, BufReader, Write};
@@ -304,6 +305,7 @@ fn every_key_is_read_back_through_any_live_endpoint() {
         super::generator::Setup::PLAIN,
         &plan(),
         &endpoints,
+        &Access::plain(),
         &[3, 5, 7, 9],
         &mut recorded,
     )
@@ -421,10 +423,10 @@ fn the_leader_query_tries_each_node() {
     };
     let refuses = responder(Box::new(|_, _| Some(b"-LOADING wait\r\n".to_vec())));
     let endpoints = [refuses.clone(), says("slave"), says("master")];
-    assert_eq!(crate::node_info::leader(&endpoints, None), Ok(2));
-    let nobody = crate::node_info::leader(&endpoints[..2], None).unwrap_err();
+    assert_eq!(crate::node_info::leader(&endpoints, None, &Access::plain()), Ok(2));
+    let nobody = crate::node_info::leader(&endpoints[..2], None, &Access::plain()).unwrap_err();
     assert!(nobody.contains("role:slave"), "{nobody}");
-    assert!(crate::node_info::leader(&[refuses], None).unwrap_err().contains("LOADING"));
+    assert!(crate::node_info::leader(&[refuses], None, &Access::plain()).unwrap_err().contains("LOADING"));
 }
 
 #[test]
@@ -449,6 +451,7 @@ fn a_node_that_ends_before_it_is_ready_is_reported_with_its_last_lines() {
         native: false,
         attack: None,
         variant: 1,
+        access: Access::plain(),
     };
     let error = super::local::Cluster::start(&options).err().unwrap();
     assert!(error.to_string().contains("the disk is gone"), "{error}");

@@ -8,6 +8,7 @@ use crate::plan::Plan;
 use crate::workload::script::{Script, Values};
 use quorate_core::base::Prng;
 use quorate_resp::read::{self, Kind};
+use quorate_runtime::http::client::Access;
 use std::io;
 use std::time::Duration;
 
@@ -40,16 +41,20 @@ fn failed(what: &str) -> impl Fn(io::Error) -> LoadError {
 }
 
 impl<'a> Upkeep<'a> {
-    pub fn open(endpoints: &[String], user: Option<&str>, plan: &'a Plan) -> Result<Upkeep<'a>, LoadError> {
+    pub fn open(
+        endpoints: &[String],
+        user: Option<&str>,
+        plan: &'a Plan,
+        access: &Access,
+    ) -> Result<Upkeep<'a>, LoadError> {
         let open = |endpoint: &String| {
-            Session::open(endpoint, auth_command(user, plan.password.as_deref()), REPLY_WITHIN).map_err(
-                |source| match source.kind() {
+            Session::open(endpoint, auth_command(user, plan.password.as_deref()), REPLY_WITHIN, access)
+                .map_err(|source| match source.kind() {
                     io::ErrorKind::Other => {
                         GenerateError::Password { endpoint: endpoint.clone(), text: source.to_string() }
                     }
                     _ => GenerateError::Connect { endpoint: endpoint.clone(), source },
-                },
-            )
+                })
         };
         Ok(Upkeep {
             session: endpoints[1..]

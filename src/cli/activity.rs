@@ -4,7 +4,7 @@ use super::exit::{Exit, Failure};
 use quorate_replica::status::Client;
 use quorate_replica::status::overview::{ClassTotals, Histogram, Overview, StageTotals, Summary};
 use quorate_runtime::config::units;
-use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::client::{Access, ClientError};
 use quorate_runtime::meter::Stage;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -30,13 +30,20 @@ pub(crate) struct Sample {
 }
 
 /// The admin endpoints to sample. It queries the first that answers, and keeps using that one.
-pub(crate) struct Sampler(pub Vec<String>);
+pub(crate) struct Sampler {
+    addresses: Vec<String>,
+    access: Access,
+}
 
 impl Sampler {
+    pub fn new(addresses: &[String], access: &Access) -> Sampler {
+        Sampler { addresses: addresses.to_vec(), access: access.clone() }
+    }
+
     pub fn sample(&mut self) -> Result<Sample, Failure> {
         let mut failure = Failure::usage("no nodes to query; pass --endpoints HOST:PORT");
-        for _ in 0..self.0.len() {
-            match ask(&self.0[0]) {
+        for _ in 0..self.addresses.len() {
+            match ask(&self.addresses[0], &self.access) {
                 Ok(sample) => return Ok(sample),
                 Err(ClientError::Refused { address, status: 404, .. }) => {
                     let why = format!("{address} has no /overview; upgrade that node, or name another one");
@@ -44,7 +51,7 @@ impl Sampler {
                 }
                 Err(error) => failure = error.into(),
             }
-            self.0.rotate_left(1);
+            self.addresses.rotate_left(1);
         }
         Err(failure)
     }
@@ -57,8 +64,8 @@ impl Sampler {
     }
 }
 
-fn ask(address: &str) -> Result<Sample, ClientError> {
-    let client = Client::new(address, TIMEOUT, None);
+fn ask(address: &str, access: &Access) -> Result<Sample, ClientError> {
+    let client = Client::reader(address, TIMEOUT, access);
     let foreign =
         |error| ClientError::Foreign { address: address.into(), why: format!("/overview: {error}") };
     let overview = serde_json::from_str(&client.get("/overview")?.body).map_err(foreign)?;

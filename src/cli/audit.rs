@@ -7,7 +7,7 @@ use quorate_core::base::hex::to_hex;
 use quorate_node::admin::routes::audit::{entry_from_json, entry_to_json};
 use quorate_replica::status::Client;
 use quorate_runtime::config::text_file;
-use quorate_runtime::http::client::HTTP_TIMEOUT;
+use quorate_runtime::http::client::{Access, HTTP_TIMEOUT};
 use quorate_store::commands::system::audit::{self, ENTRIES_MAX, Entry, LISTED_MAX};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -70,20 +70,20 @@ impl Page {
     }
 }
 
-fn page(address: &str, query: &str) -> Result<Page, Failure> {
-    let reply = Client::new(address, HTTP_TIMEOUT, None).get(&format!("/audit?{query}"))?;
+fn page(address: &str, query: &str, access: &Access) -> Result<Page, Failure> {
+    let reply = Client::reader(address, HTTP_TIMEOUT, access).get(&format!("/audit?{query}"))?;
     let foreign = |error| Failure::new(Exit::ServerError, format!("{address}: /audit: {error}"));
     serde_json::from_str(&reply.body).map_err(foreign)
 }
 
 /// Up to `limit` entries after `after`, or the newest. `last` is the newest entry at the start.
-fn fetch(address: &str, after: Option<u64>, limit: u64) -> Result<Page, Failure> {
-    let mut all = page(address, "limit=0")?;
+fn fetch(address: &str, after: Option<u64>, limit: u64, access: &Access) -> Result<Page, Failure> {
+    let mut all = page(address, "limit=0", access)?;
     let mut after = after.unwrap_or(all.last.saturating_sub(limit)).max(all.first.saturating_sub(1));
     let end = all.last.min(after.saturating_add(limit.min(ENTRIES_MAX)));
     while after < end {
         let count = LISTED_MAX.min(end - after);
-        let next = page(address, &format!("local&after={after}&limit={count}"))?;
+        let next = page(address, &format!("local&after={after}&limit={count}"), access)?;
         // The oldest entries may have been deleted meanwhile.
         if after + 1 < next.first {
             all.entries.clear();
@@ -123,8 +123,14 @@ fn row(entry: &Value) -> Vec<String> {
     ["seq", "time", "by", "kind", "name", "node", "text"].map(cell).to_vec()
 }
 
-fn list(addresses: &[String], after: Option<u64>, limit: u64, output: Output) -> Result<(), Failure> {
-    let Page { first, last, entries } = from_any(addresses, |address| fetch(address, after, limit))?;
+fn list(
+    addresses: &[String],
+    after: Option<u64>,
+    limit: u64,
+    access: &Access,
+    output: Output,
+) -> Result<(), Failure> {
+    let Page { first, last, entries } = from_any(addresses, |address| fetch(address, after, limit, access))?;
     let header = ["SEQ", "TIME", "BY", "KIND", "NAME", "NODE", "TEXT"].map(String::from).to_vec();
     output.print(
         || columns(&std::iter::once(header).chain(entries.iter().map(row)).collect::<Vec<_>>()),
@@ -133,19 +139,32 @@ fn list(addresses: &[String], after: Option<u64>, limit: u64, output: Output) ->
     Ok(())
 }
 
-pub(super) fn run(ask: Option<&AuditAsk>, addresses: &[String], output: Output) -> Result<(), Failure> {
+pub(super) fn run(
+    ask: Option<&AuditAsk>,
+    addresses: &[String],
+    access: &Access,
+    output: Output,
+) -> Result<(), Failure> {
     match ask {
-        None => list(addresses, None, u64::MAX, output),
-        Some(AuditAsk::List { after, limit }) => list(addresses, *after, limit.unwrap_or(u64::MAX), output),
-        Some(AuditAsk::Verify { file }) => verify(addresses, file.as_deref(), output),
+        None => list(addresses, None, u64::MAX, access, output),
+        Some(AuditAsk::List { after, limit }) => {
+            list(addresses, *after, limit.unwrap_or(u64::MAX), access, output)
+        }
+        Some(AuditAsk::Verify { file }) => verify(addresses, file.as_deref(), access, output),
     }
 }
 
-pub(super) fn events(args: &EventsArgs, addresses: &[String], output: Output) -> Result<(), Failure> {
+pub(super) fn events(
+    args: &EventsArgs,
+    addresses: &[String],
+    access: &Access,
+    output: Output,
+) -> Result<(), Failure> {
     if !args.follow {
-        return list(addresses, None, args.limit, output);
+        return list(addresses, None, args.limit, access, output);
     }
-    let Page { mut last, mut entries, .. } = from_any(addresses, |address| fetch(address, None, args.limit))?;
+    let Page { mut last, mut entries, .. } =
+        from_any(addresses, |address| fetch(address, None, args.limit, access))?;
     // Each round asks the next node, because one that is cut off answers too, with nothing new.
     for address in addresses.iter().cycle() {
         for entry in std::mem::take(&mut entries) {
@@ -156,7 +175,8 @@ pub(super) fn events(args: &EventsArgs, addresses: &[String], output: Output) ->
             last = last.max(entry["seq"].as_u64().unwrap_or(0));
         }
         std::thread::sleep(FOLLOW_PAUSE);
-        entries = page(address, &format!("local&after={last}")).map_or(Vec::new(), |page| page.entries);
+        entries =
+            page(address, &format!("local&after={last}"), access).map_or(Vec::new(), |page| page.entries);
     }
     Ok(())
 }
@@ -199,12 +219,12 @@ fn read_export(path: &Path) -> Result<Page, Failure> {
     serde_json::from_str(&text).map_err(|error| Failure::usage(invalid(error)))
 }
 
-fn verify(addresses: &[String], file: Option<&Path>, output: Output) -> Result<(), Failure> {
+fn verify(addresses: &[String], file: Option<&Path>, access: &Access, output: Output) -> Result<(), Failure> {
     let export =
         file.map(|path| Ok::<_, Failure>((path.display().to_string(), read_export(path)?))).transpose()?;
     let (mut pages, mut unreached) = (Vec::new(), Vec::new());
     for address in addresses {
-        match fetch(address, Some(0), u64::MAX) {
+        match fetch(address, Some(0), u64::MAX, access) {
             Ok(page) => pages.push((address.clone(), page)),
             Err(failure) => unreached.push(failure),
         }

@@ -10,6 +10,7 @@ use quorate_control::members::{Control, signed};
 use quorate_replica::identity::members;
 use quorate_replica::sync::env::block_on;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::Token;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -41,8 +42,8 @@ pub fn read(
 }
 
 /// Fetches the chain from these nodes, and from any further members that it reveals.
-pub fn shown(config: &Resolved, nodes: &[String]) -> CertificateChain {
-    block_on(signed::chain(config, nodes))
+pub fn shown(config: &Resolved, nodes: &[String], access: &Access) -> CertificateChain {
+    block_on(signed::chain(config, nodes, access))
 }
 
 /// Writes the chain to a file. It serves a native client that starts after the initial members are gone, and
@@ -51,6 +52,7 @@ pub fn write(
     args: &CharterArgs,
     nodes: &[String],
     config: Option<&Resolved>,
+    access: &Access,
     output: Output,
 ) -> Result<(), Failure> {
     let config = config.ok_or_else(|| {
@@ -60,10 +62,13 @@ pub fn write(
         true => {
             let token = Token::read(&config.admin.token_file)
                 .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
-            let now = block_on(Control { endpoints: nodes, ..Control::new(config, token, WAIT) }.members())?;
+            let now = block_on(
+                Control { endpoints: nodes, ..Control::new(config, access.with_token(token), WAIT) }
+                    .members(),
+            )?;
             Vec::from_iter((0 < now.epoch).then(|| EpochCertificate::unsigned(Default::default(), now)))
         }
-        false => shown(config, nodes).charters().to_vec(),
+        false => shown(config, nodes, access).charters().to_vec(),
     };
     let Some(epoch) = certificates.last().map(|last| last.membership.epoch) else {
         let message = "no node returned an epoch certificate; if the membership has never changed, the configuration file is all that a client needs";

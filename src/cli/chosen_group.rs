@@ -5,7 +5,7 @@ use quorate_catalog::DEFAULT_CLASS;
 use quorate_catalog::change::check_name;
 use quorate_core::base::GroupId;
 use quorate_replica::status::Client;
-use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
+use quorate_runtime::http::client::{Access, ClientError, HTTP_TIMEOUT};
 use serde::Deserialize;
 use std::ops::Range;
 
@@ -39,7 +39,7 @@ struct List {
 
 impl ChosenGroup {
     /// Reads `NAME`, `NAME/PARTITION` or `ID`, and asks the nodes in turn. A node that is behind may not know the group yet.
-    pub fn find(addresses: &[String], typed: &str) -> Result<ChosenGroup, Failure> {
+    pub fn find(addresses: &[String], typed: &str, access: &Access) -> Result<ChosenGroup, Failure> {
         let typed = typed.trim();
         let (name, partition) =
             typed.split_once('/').map_or((typed, None), |(name, rest)| (name, Some(rest)));
@@ -53,7 +53,7 @@ impl ChosenGroup {
         }
         let mut is_absent = false;
         for address in addresses {
-            match first_group(address, name) {
+            match first_group(address, name, access) {
                 Ok(Some(first)) if is_id => return Ok(ChosenGroup { ids: first.id..first.id + 1, first }),
                 Ok(Some(first)) => return ChosenGroup::of_class(first, partition, typed),
                 Ok(None) => is_absent = true,
@@ -87,12 +87,13 @@ impl ChosenGroup {
     }
 }
 
-fn first_group(address: &str, name_or_id: &str) -> Result<Option<Listed>, ClientError> {
-    let reply =
-        match Client::new(address, HTTP_TIMEOUT, None).get(&format!("/groups?group={name_or_id}&limit=1")) {
-            Err(ClientError::Refused { status: 404, .. }) => return Ok(None),
-            other => other?,
-        };
+fn first_group(address: &str, name_or_id: &str, access: &Access) -> Result<Option<Listed>, ClientError> {
+    let reply = match Client::reader(address, HTTP_TIMEOUT, access)
+        .get(&format!("/groups?group={name_or_id}&limit=1"))
+    {
+        Err(ClientError::Refused { status: 404, .. }) => return Ok(None),
+        other => other?,
+    };
     let foreign =
         |error| ClientError::Foreign { address: address.to_owned(), why: format!("/groups: {error}") };
     let list: List = serde_json::from_str(&reply.body).map_err(foreign)?;

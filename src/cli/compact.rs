@@ -10,8 +10,7 @@ use crate::output::Output;
 use clap::Args;
 use quorate_replica::status::Client;
 use quorate_runtime::config::units;
-use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT, in_parallel};
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::{Access, ClientError, HTTP_TIMEOUT, in_parallel};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,7 +81,7 @@ struct Spread {
 }
 
 struct Run<'a> {
-    token: &'a Token,
+    access: &'a Access,
     deadline: Instant,
     output: Output,
     /// Every member that any node has listed, because one may join meanwhile.
@@ -106,7 +105,7 @@ impl Run<'_> {
         query: Option<&str>,
     ) -> Result<BTreeMap<String, State>, Failure> {
         let ask = |address: &str| {
-            let client = Client::new(address, HTTP_TIMEOUT, Some(self.token.clone()));
+            let client = Client::new(address, HTTP_TIMEOUT, self.access);
             query.map_or_else(
                 || client.get("/compaction"),
                 |query| client.post(&format!("/compaction{query}")),
@@ -245,12 +244,12 @@ fn failure(absent: &[u32], reasons: &[String], kept: &[Kept]) -> Failure {
 pub(crate) fn run(
     args: &CompactArgs,
     addresses: &[String],
-    token: &Token,
+    access: &Access,
     output: Output,
 ) -> Result<(), Failure> {
     let deadline = Instant::now() + Duration::from_secs(args.wait.min(u32::MAX.into()));
     let mut run = Run {
-        token,
+        access,
         deadline,
         output,
         members: BTreeSet::new(),

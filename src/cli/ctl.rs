@@ -26,7 +26,7 @@ use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_replica::status::health::{Finding, Health, State};
 use quorate_replica::status::{Client, Facts};
 use quorate_runtime::config::{Resolved, address};
-use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
+use quorate_runtime::http::client::{Access, ClientError, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -179,66 +179,56 @@ impl From<ClientError> for Failure {
 
 pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
     let nodes = Nodes::of(args)?;
-    let token = || nodes.token(args.connect.token_file.as_ref());
+    let target = &nodes.target(args);
+    let Target { addresses, access, config, config_file } = *target;
+    let token = |file: Option<&PathBuf>| nodes.token(file);
+    let token_file = args.connect.token_file.as_ref();
     match &args.what {
-        Ask::Evidence(what) => {
-            evidence::run(what, &nodes.addresses, nodes.config.as_ref(), nodes.group.as_ref(), output)
+        Ask::Evidence(what) => evidence::run(what, addresses, config, nodes.group.as_ref(), access, output),
+        Ask::Profile(what) => {
+            crate::diagnostics::profile(what, addresses, &nodes.authorize(token_file)?, output)
         }
-        Ask::Profile(what) => crate::diagnostics::profile(what, &nodes.addresses, token()?, output),
-        Ask::DebugBundle(what) => crate::diagnostics::collect(what, &nodes.addresses, token().ok(), output),
-        Ask::Top(what) => top::run(what, &nodes.addresses, output),
-        Ask::Latency(what) => latency::run(what, &nodes.addresses, output),
-        Ask::Status => status(&nodes.ask()?, nodes.group_id()?, output),
+        Ask::DebugBundle(what) => {
+            crate::diagnostics::collect(what, addresses, access, token(token_file).ok(), output)
+        }
+        Ask::Top(what) => top::run(what, addresses, access, output),
+        Ask::Latency(what) => latency::run(what, addresses, access, output),
+        Ask::Status => status(&nodes.ask()?, nodes.group_id()?, access, output),
         Ask::Members { what: None | Some(MembersCommand::Change(MembersAsk::List)) } => nodes.members(output),
         Ask::Members { what: Some(what) } => {
-            let (config, file) = (nodes.config.as_ref(), args.config.as_deref());
             let class = args.group.as_deref().map(str::trim);
-            members::run(what, class, &nodes.addresses, (config, file), output)
+            members::run(what, class, addresses, (config, config_file), access, output)
         }
         Ask::Drain(what) => {
-            let own = nodes.config.as_ref().filter(|_| args.endpoints.is_empty());
+            let own = config.filter(|_| args.endpoints.is_empty());
             let id = what.id.or(own.map(|config| config.member_id().get()));
-            let cluster = (&nodes.addresses[..], nodes.config.as_ref());
-            drain::run(what, id, cluster, nodes.token(what.token_file.as_ref())?, output)
+            drain::run(what, id, (addresses, config), nodes.authorize(what.token_file.as_ref())?, output)
         }
-        Ask::Groups { what } => {
-            groups::run(what.as_ref(), &nodes.target(args), |file| nodes.token(file), output)
-        }
-        Ask::Adapt { what } => {
-            groups::adapt::run(what.as_ref(), &nodes.target(args), |file| nodes.token(file), output)
-        }
-        Ask::Trust { what } => {
-            groups::trust::run(what.as_ref(), &nodes.target(args), |file| nodes.token(file), output)
-        }
-        Ask::Keys { what } => {
-            let (config, file) = (nodes.config.as_ref(), args.config.as_deref());
-            members::change_keys(what, &nodes.addresses, config, file, output)
-        }
+        Ask::Groups { what } => groups::run(what.as_ref(), target, token, output),
+        Ask::Adapt { what } => groups::adapt::run(what.as_ref(), target, token, output),
+        Ask::Trust { what } => groups::trust::run(what.as_ref(), target, token, output),
+        Ask::Keys { what } => members::change_keys(what, addresses, config, config_file, access, output),
         Ask::Monitor(what) => {
-            network_split::monitor(what, &nodes.addresses, &nodes.token(what.token_file.as_ref())?, output)
+            network_split::monitor(what, addresses, &nodes.authorize(what.token_file.as_ref())?, output)
         }
-        Ask::Suspects(what) => suspects::run(what, &nodes.addresses, output),
-        Ask::Features { what } => features::run(what, &nodes.addresses, |file| nodes.token(file), output),
+        Ask::Suspects(what) => suspects::run(what, addresses, access, output),
+        Ask::Features { what } => features::run(what, addresses, token, access, output),
         Ask::FeatureLevel(what) => {
-            feature_level::run(what, &nodes.addresses, || nodes.token(what.token_file.as_ref()), output)
+            feature_level::run(what, addresses, || token(what.token_file.as_ref()), access, output)
         }
         Ask::ResetDefaultUser { token_file } => {
-            crate::users::reset_default(&nodes.addresses, &nodes.token(token_file.as_ref())?, output)
+            crate::users::reset_default(addresses, &nodes.authorize(token_file.as_ref())?, output)
         }
-        Ask::Backup { what: Some(what), .. } => {
-            groups::backup::run(what, &nodes.target(args), |file| nodes.token(file), output)
-        }
+        Ask::Backup { what: Some(what), .. } => groups::backup::run(what, target, token, output),
         Ask::Backup { what: None, file } => {
             let what = file.as_ref().expect("--to is required without a subcommand");
-            let token = nodes.token(what.token_file.as_ref())?;
-            take::run(what, &nodes.addresses, nodes.config.as_ref(), &token, output)
+            let access = nodes.authorize(what.token_file.as_ref())?;
+            take::run(what, addresses, config, &access, output)
         }
-        Ask::Compact(what) => crate::compact::run(what, &nodes.addresses, &token()?, output),
-        Ask::Healing { what } => {
-            healing::run(what.as_ref(), &nodes.addresses, |file| nodes.token(file), output)
-        }
-        Ask::Audit { what } => audit::run(what.as_ref(), &nodes.addresses, output),
-        Ask::Events(what) => audit::events(what, &nodes.addresses, output),
+        Ask::Compact(what) => crate::compact::run(what, addresses, &nodes.authorize(token_file)?, output),
+        Ask::Healing { what } => healing::run(what.as_ref(), addresses, token, access, output),
+        Ask::Audit { what } => audit::run(what.as_ref(), addresses, access, output),
+        Ask::Events(what) => audit::events(what, addresses, access, output),
         Ask::Leader { change: None } => leader(&nodes.ask()?, output),
         Ask::Leader { change: Some(LeaderAsk::Transfer { to, token_file }) } => {
             transfer(&nodes, *to, nodes.token(token_file.as_ref())?, output)
@@ -249,6 +239,8 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
 /// The known admin endpoints.
 struct Nodes {
     addresses: Vec<String>,
+    /// Without the admin token, which only some commands read.
+    access: Access,
     /// The token file that the configuration names.
     token_file: Option<PathBuf>,
     config: Option<Resolved>,
@@ -262,6 +254,7 @@ impl Nodes {
     fn target<'a>(&'a self, args: &'a CtlArgs) -> Target<'a> {
         Target {
             addresses: &self.addresses,
+            access: &self.access,
             config: self.config.as_ref(),
             config_file: args.config.as_deref(),
         }
@@ -273,19 +266,19 @@ impl Nodes {
         let mut addresses = admin_endpoints(&endpoints)?;
         let config = args.config.as_ref().map(|path| read(path)).transpose()?;
         let is_offline = matches!(&args.what, Ask::Evidence(what) if what.is_offline());
-        if !is_offline {
-            args.connect.install(config.as_ref(), wants_tls)?;
-        }
+        let access =
+            if is_offline { Access::plain() } else { args.connect.access(config.as_ref(), wants_tls)? };
         if let Some(config) = config.as_ref().filter(|_| addresses.is_empty() && !is_offline) {
-            addresses = present(config);
+            addresses = present(config, &access);
         }
         if addresses.is_empty() && !is_offline {
             let message = "no nodes to query; pass --endpoints HOST:PORT or --config FILE";
             return Err(Failure::usage(message));
         }
         let token_file = config.as_ref().map(crate::files::token_file);
-        let group = args.group.as_ref().map(|typed| ChosenGroup::find(&addresses, typed)).transpose()?;
-        Ok(Nodes { addresses, token_file, config, group })
+        let group =
+            args.group.as_ref().map(|typed| ChosenGroup::find(&addresses, typed, &access)).transpose()?;
+        Ok(Nodes { addresses, access, token_file, config, group })
     }
 
     fn group_id(&self) -> Result<Option<GroupId>, Failure> {
@@ -299,13 +292,18 @@ impl Nodes {
         Token::read(path).map_err(|error| Failure::new(Exit::Io, error.to_string()))
     }
 
+    /// The access for a change, with the token of [`Nodes::token`].
+    fn authorize(&self, file: Option<&PathBuf>) -> Result<Access, Failure> {
+        Ok(self.access.with_token(self.token(file)?))
+    }
+
     /// The status of every node; with `--group`, that group's status on its members.
     fn ask(&self) -> Result<Vec<Answered>, Failure> {
         let id = self.group_id()?;
         let ask = |address: &String| {
             let answer = id.map_or_else(
-                || Client::new(address, HTTP_TIMEOUT, None).status(),
-                |id| status_of(address, id),
+                || Client::reader(address, HTTP_TIMEOUT, &self.access).status(),
+                |id| status_of(address, id, &self.access),
             );
             (address.clone(), answer)
         };
@@ -320,7 +318,7 @@ impl Nodes {
     fn members(&self, output: Output) -> Result<(), Failure> {
         let (mut reports, mut failed) = (Vec::new(), Vec::new());
         for address in &self.addresses {
-            match NodeReport::by(address) {
+            match NodeReport::by(address, &self.access) {
                 Ok(one) => reports.push(one),
                 Err(error) => failed.push(error),
             }
@@ -335,7 +333,8 @@ impl Nodes {
         match self.group.as_ref().filter(|group| !group.includes(GROUP_ONE)) {
             Some(group) => members(&shown.within(&group.first), &[], &failed, output),
             None => {
-                let state = healing::state(std::slice::from_ref(&shown.address)).unwrap_or_default();
+                let state =
+                    healing::state(std::slice::from_ref(&shown.address), &self.access).unwrap_or_default();
                 members(shown, &healing::spares(&state), &failed, output)
             }
         }
@@ -371,8 +370,8 @@ impl CtlArgs {
     }
 }
 
-fn status_of(address: &str, group: GroupId) -> Result<Facts, ClientError> {
-    let reply = Client::new(address, HTTP_TIMEOUT, None).get(&format!("/statusz?group={}", group.0))?;
+fn status_of(address: &str, group: GroupId, access: &Access) -> Result<Facts, ClientError> {
+    let reply = Client::reader(address, HTTP_TIMEOUT, access).get(&format!("/statusz?group={}", group.0))?;
     serde_json::from_str(&reply.body).map_err(|error| ClientError::Foreign {
         address: address.to_owned(),
         why: format!("/statusz: {error}"),
@@ -422,8 +421,8 @@ struct NodeReport {
 }
 
 impl NodeReport {
-    fn by(address: &str) -> Result<NodeReport, ClientError> {
-        let client = Client::new(address, HTTP_TIMEOUT, None);
+    fn by(address: &str, access: &Access) -> Result<NodeReport, ClientError> {
+        let client = Client::reader(address, HTTP_TIMEOUT, access);
         let (facts, reply) = (client.status()?, client.get("/members")?);
         let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
         let mut group = answer.clone();
@@ -468,17 +467,17 @@ impl NodeReport {
 
 /// Returns the admin endpoints of the current members, given only a configuration. It lists the initial
 /// members, and later ones are discovered through them as long as one of them still runs.
-pub(crate) fn present(config: &Resolved) -> Vec<String> {
+pub(crate) fn present(config: &Resolved, access: &Access) -> Vec<String> {
     let named = config.cluster.members.iter().chain(&config.cluster.joined);
     let named: Vec<String> = named.filter_map(|member| member.admin.clone()).collect();
     if quorate_replica::identity::members::has_learners(config) {
-        let found = members::nodes::Nodes::find(config, &[]);
+        let found = members::nodes::Nodes::find(config, &[], access);
         return if found.membership.epoch == 0 { named } else { found.addresses() };
     }
     if config.cluster.operator.is_none() || !config.group.protocol.capabilities().is_reconfigurable() {
         return named;
     }
-    let chain = certificate_chain::shown(config, &named);
+    let chain = certificate_chain::shown(config, &named, access);
     let now = chain.latest().members.iter().map(|member| member.admin.clone());
     // In the first epoch the configuration lists just these.
     let now: Vec<String> = now.filter(|admin| !admin.is_empty()).collect();
@@ -524,17 +523,25 @@ fn no_leader(answers: &[Answered]) -> Failure {
     Failure::new(Exit::Unhealthy, message)
 }
 
-fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Result<(), Failure> {
+fn status(
+    answers: &[Answered],
+    group: Option<GroupId>,
+    access: &Access,
+    output: Output,
+) -> Result<(), Failure> {
     let text = match group {
-        Some(group) => format!("group {}:\n{}", group.0, table(answers)),
-        None => groups_table(answers)
-            .map_or_else(|| table(answers), |groups| format!("group 1:\n{}\n{groups}", table(answers))),
+        Some(group) => format!("group {}:\n{}", group.0, table(answers, access)),
+        None => groups_table(answers).map_or_else(
+            || table(answers, access),
+            |groups| format!("group 1:\n{}\n{groups}", table(answers, access)),
+        ),
     };
     let answering =
         answers.iter().filter_map(|(address, answer)| Some((address.clone(), answer.as_ref().ok()?)));
     let (addresses, facts): (Vec<String>, Vec<&Facts>) = answering.unzip();
     let class = group.and(facts.first()).map(|facts| facts.class.as_str());
-    let (redundancy, samples) = (Redundancy::ask(&addresses, class), sample_sides(&addresses, &facts));
+    let (redundancy, samples) =
+        (Redundancy::ask(&addresses, class, access), sample_sides(&addresses, &facts, access));
     let (health, outage) = combined_health(&samples, class);
     let warnings = Vec::from_iter(health.findings.iter().map(|finding| &finding.text));
     let sample = samples.first().cloned().unwrap_or_default();
@@ -542,7 +549,7 @@ fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Resul
     let view = network_split::merged(facts.iter().copied());
     let text = text + &network_split::section(view.as_ref()) + &redundancy.section();
     let text = text + &crate::usage::section(&sample, class);
-    let unfinished = members::report::unfinished(addresses.iter().zip(facts));
+    let unfinished = members::report::unfinished(addresses.iter().zip(facts), access);
     let text = text + &members::report::unfinished_section(&unfinished);
     let nodes: Vec<Value> = answers.iter().map(as_json).collect();
     output.print(
@@ -575,14 +582,14 @@ fn check_quorum(answers: &[Answered], protocol: &str) -> Result<(), Failure> {
 
 /// Samples one node on each side of a network split, or a single node if there is none. The side with the
 /// most nodes comes first.
-fn sample_sides(addresses: &[String], facts: &[&Facts]) -> Vec<Sample> {
+fn sample_sides(addresses: &[String], facts: &[&Facts], access: &Access) -> Vec<Sample> {
     let mut sides = BTreeMap::<_, Vec<String>>::new();
     for (address, facts) in addresses.iter().zip(facts) {
         sides.entry(facts.partition.as_ref().map(|view| view.own_side())).or_default().push(address.clone());
     }
     let mut sides = Vec::from_iter(sides.into_values());
     sides.sort_by_key(|side| std::cmp::Reverse(side.len()));
-    sides.into_iter().filter_map(|side| Sampler(side).sample().ok()).collect()
+    sides.into_iter().filter_map(|side| Sampler::new(&side, access).sample().ok()).collect()
 }
 
 /// Returns the health that all sides report together, and an outage of a class that takes writes on none of
@@ -626,14 +633,14 @@ fn as_json((address, answer): &Answered) -> Value {
     }
 }
 
-fn table(answers: &[Answered]) -> String {
+fn table(answers: &[Answered], access: &Access) -> String {
     let header =
         ["NODE", "ROLE", "TERM", "LEADER", "COMMIT", "APPLIED", "PEERS UP", "LOG", "RESIDENT", "ADMIN"];
     let running = answers.iter().find(|(_, answer)| answer.is_ok());
     let members =
         running.filter(|_| answers.iter().any(|(_, answer)| answer.is_err())).and_then(|(address, _)| {
             serde_json::from_str::<Value>(
-                &Client::new(address, HTTP_TIMEOUT, None).get("/members").ok()?.body,
+                &Client::reader(address, HTTP_TIMEOUT, access).get("/members").ok()?.body,
             )
             .ok()
         });
@@ -785,7 +792,7 @@ fn transfer_once(
     let group = nodes.group_id()?.map(|group| format!("group={}", group.0));
     let query: Vec<String> = to.map(|to| format!("to={to}")).into_iter().chain(group).collect();
     let path = format!("/leader/transfer{}{}", if query.is_empty() { "" } else { "?" }, query.join("&"));
-    let reply = Client::new(address, HTTP_TIMEOUT, Some(token)).post(&path)?;
+    let reply = Client::new(address, HTTP_TIMEOUT, &nodes.access.with_token(token)).post(&path)?;
     let outcome: Value = serde_json::from_str(&reply.body).unwrap_or_default();
     output.print(
         || outcome["outcome"].as_str().unwrap_or("done").to_string(),
@@ -875,8 +882,11 @@ mod tests {
         let foreign = ("h:1".into(), Err(ClientError::Foreign { address: "h:1".into(), why: "RESP".into() }));
         assert!(no_leader(&[silent(), foreign]).message.contains("not its client or peer port"));
         assert_eq!(no_leader(&[silent(), answer(1, None)]).exit, Exit::Unhealthy);
-        assert_eq!(status(&[silent()], None, Output::Json).unwrap_err().exit, Exit::NoConnection);
-        let text = table(&[answer(1, Some(1)), silent()]);
+        assert_eq!(
+            status(&[silent()], None, &Access::plain(), Output::Json).unwrap_err().exit,
+            Exit::NoConnection
+        );
+        let text = table(&[answer(1, Some(1)), silent()], &Access::plain());
         assert!(text.contains("h:1") && text.contains("no connection to h:9"), "{text}");
     }
 }

@@ -17,6 +17,7 @@ use quorate_catalog::Catalog;
 use quorate_consensus::ProtocolKind;
 use quorate_core::base::NodeId;
 use quorate_runtime::config::{Resolved, units};
+use quorate_runtime::http::client::Access;
 use quorate_runtime::io::scratch::Scratch;
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -80,7 +81,7 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
     let mut flags: Vec<String> =
         args.durability.iter().flat_map(|when| ["--durability".into(), when.clone()]).collect();
     let config = layout.first_config()?;
-    tls::install_for(&config)?;
+    let access = tls::access_for(&config)?;
     let _proxy = args.wan.map(|shape| slow_down(&program, &mut layout, &config, &shape)).transpose()?;
     let timeouts = args.wan.iter().flat_map(wan::timeouts);
     flags.extend(timeouts.map(|(key, value)| format!("--set={key}={value}")));
@@ -89,7 +90,7 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
         flags.push("--set=log_lines.level=warn".into());
     }
     let mut children = Children::start(&program, &layout, &flags)?;
-    refuse_changed(&layout, &config)?;
+    refuse_changed(&layout, &config, &access)?;
     let (catalog, shards) = (config.catalog(), config.cluster.shards);
     output.print(
         || welcome(&layout, &config, &catalog),
@@ -100,7 +101,7 @@ pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
             json
         },
     );
-    let chaos = args.chaos.map(|period| Chaos::start(&layout, period)).transpose()?;
+    let chaos = args.chaos.map(|period| Chaos::start(&layout, period, &access)).transpose()?;
     let died = watch(&mut children, chaos, &stop, output)?;
     for (id, status) in children.stop() {
         tell(
@@ -204,11 +205,11 @@ fn check_flags_match(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> 
 
 /// Fails if the members have changed since the cluster was created. The remaining members know of such a
 /// change.
-fn refuse_changed(layout: &Layout, config: &Resolved) -> Result<(), Failure> {
+fn refuse_changed(layout: &Layout, config: &Resolved, access: &Access) -> Result<(), Failure> {
     let admins: Vec<String> = layout.nodes.iter().map(|node| node.admin.clone()).collect();
     let now = match quorate_replica::identity::members::has_learners(config) {
-        true => super::members::nodes::Nodes::find(config, &admins).membership.nodes(),
-        false => certificate_chain::shown(config, &admins).latest().nodes(),
+        true => super::members::nodes::Nodes::find(config, &admins, access).membership.nodes(),
+        false => certificate_chain::shown(config, &admins, access).latest().nodes(),
     };
     if now == config.cluster.nodes() {
         return Ok(());

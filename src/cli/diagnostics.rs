@@ -55,11 +55,11 @@ pub(crate) struct DebugArgs {
 pub(crate) fn profile(
     args: &ProfileArgs,
     addresses: &[String],
-    token: Token,
+    access: &Access,
     output: Output,
 ) -> Result<(), Failure> {
     let is_meant = |address: &str| {
-        let client = Client::new(address, HTTP_TIMEOUT, None);
+        let client = Client::reader(address, HTTP_TIMEOUT, access);
         match args.node {
             Some(id) => client
                 .get("/host")
@@ -76,7 +76,7 @@ pub(crate) fn profile(
         return Err(answers.into_iter().find_map(Result::err).map_or(unknown, Failure::from));
     };
     output.progress()(&format!("Sampling {address} for {}.", units::show_duration(args.duration)));
-    let client = Client::new(address, args.duration.saturating_add(6 * HTTP_TIMEOUT), Some(token));
+    let client = Client::new(address, args.duration.saturating_add(6 * HTTP_TIMEOUT), access);
     let stacks = client.post(&format!("/profile?ms={}", args.duration.as_millis()))?.body;
     let (graph, samples) = crate::flame_graph::draw(&format!("CPU of {address}"), &stacks);
     let content = if args.to.extension().is_some_and(|it| it == "folded") { stacks } else { graph };
@@ -92,6 +92,7 @@ pub(crate) fn profile(
 pub(crate) fn collect(
     args: &DebugArgs,
     addresses: &[String],
+    access: &Access,
     token: Option<Token>,
     output: Output,
 ) -> Result<(), Failure> {
@@ -102,10 +103,9 @@ pub(crate) fn collect(
         content: bundle::Content::Bytes(text.into()),
     };
     // The log needs the admin token.
-    let access = Access { read_token: token.or(Access::current().read_token), ..Access::current() };
+    let access = token.map_or_else(|| access.clone(), |token| access.with_read_token(token));
     let ask = |address: &str| {
-        let (client, mut found) =
-            (Client::new(address, HTTP_TIMEOUT, None).with_access(access.clone()), Vec::new());
+        let (client, mut found) = (Client::reader(address, HTTP_TIMEOUT, &access), Vec::new());
         for (path, name) in COLLECTED {
             match client.look(path) {
                 Ok(reply) if matches!(reply.status, 200 | 503) => {

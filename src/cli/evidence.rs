@@ -17,7 +17,7 @@ use quorate_replica::identity::members;
 use quorate_replica::snapshot_files::proofs;
 use quorate_replica::status::Client;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
+use quorate_runtime::http::client::{Access, ClientError, HTTP_TIMEOUT};
 use serde_json::{Value, json};
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -57,6 +57,7 @@ pub(super) fn run(
     nodes: &[String],
     config: Option<&Resolved>,
     chosen: Option<&ChosenGroup>,
+    access: &Access,
     output: Output,
 ) -> Result<(), Failure> {
     if args.verify && config.is_none() {
@@ -68,14 +69,14 @@ pub(super) fn run(
         args.from.iter().try_for_each(|path| read(path, &mut all))?;
         Vec::new()
     } else {
-        ask(nodes, &mut all)?
+        ask(nodes, &mut all, access)?
     };
     all.retain(|proof, _| chosen.is_none_or(|chosen| chosen.includes(group_of(proof))));
-    let chain = config.map(|config| load_chain(args, config, nodes)).transpose()?;
+    let chain = config.map(|config| load_chain(args, config, nodes, access)).transpose()?;
     let catalog = OnceCell::new();
     let verify_proof = |proof: &Bytes| {
         let (config, chain) = config.zip(chain.as_ref())?;
-        let catalog = || catalog.get_or_init(|| trusted_catalog(config, chain, nodes));
+        let catalog = || catalog.get_or_init(|| trusted_catalog(config, chain, nodes, access));
         Some(match group_of(proof) {
             GROUP_ONE => registry::verify_evidence(&config.default_class_settings(), chain, proof),
             group => verify_in(catalog(), group, config, proof),
@@ -103,9 +104,14 @@ fn group_of(proof: &[u8]) -> GroupId {
 
 /// The newest catalog that a node shows with the operator's signature, or else the one in the configuration. An unsigned catalog could
 /// give a node any key.
-fn trusted_catalog(config: &Resolved, chain: &CertificateChain, nodes: &[String]) -> Catalog {
+fn trusted_catalog(
+    config: &Resolved,
+    chain: &CertificateChain,
+    nodes: &[String],
+    access: &Access,
+) -> Catalog {
     let shown = |address: &String| {
-        let reply = Client::new(address, HTTP_TIMEOUT, None).get("/catalog").ok()?;
+        let reply = Client::reader(address, HTTP_TIMEOUT, access).get("/catalog").ok()?;
         Catalog::decode(&from_hex(serde_json::from_str::<Value>(&reply.body).ok()?["catalog"].as_str()?)?)
     };
     let is_trusted = |catalog: &Catalog| {
@@ -142,9 +148,14 @@ fn verify_in(catalog: &Catalog, group: GroupId, config: &Resolved, proof: &[u8])
 }
 
 /// Loads the epoch certificate chain from the nodes or from `--charter`.
-fn load_chain(args: &EvidenceArgs, config: &Resolved, nodes: &[String]) -> Result<CertificateChain, Failure> {
+fn load_chain(
+    args: &EvidenceArgs,
+    config: &Resolved,
+    nodes: &[String],
+    access: &Access,
+) -> Result<CertificateChain, Failure> {
     match &args.charter {
-        None if !args.is_offline() => Ok(certificate_chain::shown(config, nodes)),
+        None if !args.is_offline() => Ok(certificate_chain::shown(config, nodes, access)),
         path => certificate_chain::read(config, path.as_deref(), members::read_chain),
     }
 }
@@ -204,10 +215,14 @@ fn read(path: &Path, all: &mut BTreeMap<Bytes, Vec<String>>) -> Result<(), Failu
 }
 
 /// Collects the proofs of all nodes, of which one must answer. Returns the errors of the others.
-fn ask(nodes: &[String], all: &mut BTreeMap<Bytes, Vec<String>>) -> Result<Vec<String>, Failure> {
+fn ask(
+    nodes: &[String],
+    all: &mut BTreeMap<Bytes, Vec<String>>,
+    access: &Access,
+) -> Result<Vec<String>, Failure> {
     let mut failed = Vec::new();
     for address in nodes {
-        match fetch_proofs(address) {
+        match fetch_proofs(address, access) {
             // Name the holder by its address, not by the id that it claims, so that a node with forged proofs
             // cannot pose as another.
             Ok(proofs) => {
@@ -222,8 +237,8 @@ fn ask(nodes: &[String], all: &mut BTreeMap<Bytes, Vec<String>>) -> Result<Vec<S
     }
 }
 
-fn fetch_proofs(address: &str) -> Result<Vec<Bytes>, ClientError> {
-    let reply = Client::new(address, HTTP_TIMEOUT, None).get("/evidence")?;
+fn fetch_proofs(address: &str, access: &Access) -> Result<Vec<Bytes>, ClientError> {
+    let reply = Client::reader(address, HTTP_TIMEOUT, access).get("/evidence")?;
     let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
     let proof = |one: &Value| one["proof"].as_str().and_then(from_hex).map(Bytes::from);
     let proofs = answer["evidence"].as_array().and_then(|all| all.iter().map(proof).collect());

@@ -108,7 +108,7 @@ impl ExportArgs {
     /// Takes a backup into an anonymous file beside the output.
     fn take_backup(&self, output: Output) -> Result<Reader<BufReader<File>>, Failure> {
         let config = crate::settings::read(self.config.as_ref().expect("required without --from"))?;
-        self.connect.install(Some(&config), false)?;
+        let access = self.connect.access(Some(&config), false)?;
         let token = Token::read(
             &self.connect.token_file.clone().unwrap_or_else(|| crate::files::token_file(&config)),
         );
@@ -116,7 +116,12 @@ impl ExportArgs {
         let unwritable = |error| Failure::io(durable::parent(&self.to), "write in it", &error);
         let mut file = tempfile::tempfile_in(durable::parent(&self.to)).map_err(unwritable)?;
         let mut writer = durable::File::from(file.try_clone().map_err(unwritable)?);
-        save(&mut writer, (&crate::ctl::present(&config), Some(&config), &token), false, output)?;
+        save(
+            &mut writer,
+            (&crate::ctl::present(&config, &access), Some(&config), &access.with_token(token)),
+            false,
+            output,
+        )?;
         file.rewind().map_err(unwritable)?;
         Ok(Reader::new(BufReader::new(file), &self.to)?)
     }

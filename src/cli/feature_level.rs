@@ -6,7 +6,7 @@ use super::output::Output;
 use clap::Args;
 use quorate_core::limits::NODES_MAX;
 use quorate_replica::status::{Client, Facts};
-use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
+use quorate_runtime::http::client::{Access, ClientError, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,18 +32,19 @@ pub(super) fn run(
     args: &LevelArgs,
     addresses: &[String],
     token: impl FnOnce() -> Result<Token, Failure>,
+    access: &Access,
     output: Output,
 ) -> Result<(), Failure> {
-    let mut survey = Survey::of(addresses)?;
+    let mut survey = Survey::of(addresses, access)?;
     if !args.excuse.is_empty() && survey.level() < survey.newest() {
-        let (token, level) = (token()?, survey.level());
+        let (access, level) = (access.with_token(token()?), survey.level());
         let ids: Vec<String> = args.excuse.iter().map(u8::to_string).collect();
         let (started, mut reported) = (Instant::now(), BTreeSet::new());
         // A node that is starting may answer late, and its level also rises while it replays its log.
         while survey.level() < survey.common(&args.excuse).max(level + 1) {
             // Every live member must agree, so that in a PBFT group no Byzantine member can excuse another.
             for (address, _) in survey.nodes.iter().filter(|(address, _)| reported.insert(address.clone())) {
-                let client = Client::new(address, HTTP_TIMEOUT, Some(token.clone()));
+                let client = Client::new(address, HTTP_TIMEOUT, &access);
                 client.post(&format!("/feature-level?excuse={}", ids.join(",")))?;
             }
             if RISE_WAIT < started.elapsed() {
@@ -55,7 +56,7 @@ pub(super) fn run(
                 ));
             }
             std::thread::sleep(Duration::from_millis(100));
-            survey = Survey::of(addresses)?;
+            survey = Survey::of(addresses, &access)?;
         }
     }
     let member = |(node, level)| json!({"node": node, "supports": level});
@@ -70,10 +71,10 @@ struct Survey {
 }
 
 impl Survey {
-    fn of(addresses: &[String]) -> Result<Survey, ClientError> {
+    fn of(addresses: &[String], access: &Access) -> Result<Survey, ClientError> {
         let (mut nodes, mut failed) = (Vec::new(), None);
         for address in addresses {
-            match Client::new(address, HTTP_TIMEOUT, None).status() {
+            match Client::reader(address, HTTP_TIMEOUT, access).status() {
                 Ok(facts) => nodes.push((address.clone(), facts)),
                 Err(error) => failed = Some(error),
             }

@@ -5,7 +5,7 @@ use super::output::{Output, put};
 use super::suspects::ask_all;
 use clap::Subcommand;
 use quorate_replica::status::Client;
-use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
+use quorate_runtime::http::client::{Access, ClientError, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::json;
 use std::path::PathBuf;
@@ -52,20 +52,22 @@ pub(super) fn run(
     what: &FeaturesAsk,
     addresses: &[String],
     token: impl FnOnce(Option<&PathBuf>) -> Result<Token, Failure>,
+    access: &Access,
     output: Output,
 ) -> Result<(), Failure> {
     match what {
         FeaturesAsk::Export { kind, since, out } => {
-            export(addresses, &format!("/features?kind={kind}&since={since}"), out.as_ref(), output)
+            export(addresses, &format!("/features?kind={kind}&since={since}"), out.as_ref(), access, output)
         }
         FeaturesAsk::Score { scores, ttl, token_file } => {
             let scores: Vec<_> =
                 scores.iter().map(|(node, score)| json!({ "node": node, "score": score })).collect();
-            let (body, token) =
-                (json!({ "scores": scores, "ttl_seconds": ttl }).to_string(), token(token_file.as_ref())?);
+            let (body, access) = (
+                json!({ "scores": scores, "ttl_seconds": ttl }).to_string(),
+                access.with_token(token(token_file.as_ref())?),
+            );
             let post = |address: &str| {
-                Client::new(address, HTTP_TIMEOUT, Some(token.clone()))
-                    .post_body("/suspects/scores", body.as_bytes())
+                Client::new(address, HTTP_TIMEOUT, &access).post_body("/suspects/scores", body.as_bytes())
             };
             let (accepted, errors) = ask_all(addresses, post)?;
             let (count, errors) =
@@ -85,11 +87,18 @@ pub(super) fn run(
     }
 }
 
-fn export(addresses: &[String], path: &str, out: Option<&PathBuf>, output: Output) -> Result<(), Failure> {
+fn export(
+    addresses: &[String],
+    path: &str,
+    out: Option<&PathBuf>,
+    access: &Access,
+    output: Output,
+) -> Result<(), Failure> {
     if output == Output::Json && out.is_none() {
         return Err(Failure::usage("the features are CSV; leave out `-o json`, or add --out FILE"));
     }
-    let (replies, errors) = ask_all(addresses, |address| Client::new(address, HTTP_TIMEOUT, None).get(path))?;
+    let (replies, errors) =
+        ask_all(addresses, |address| Client::reader(address, HTTP_TIMEOUT, access).get(path))?;
     let mut rows: Vec<&str> = replies.iter().flat_map(|reply| reply.body.lines().skip(1)).collect();
     rows.sort_by_cached_key(|row| row.split(',').next().and_then(|time| time.parse::<u64>().ok()));
     let header = replies.iter().find_map(|reply| reply.body.lines().next());

@@ -8,7 +8,7 @@ use clap::builder::PossibleValuesParser;
 use quorate_replica::status::Client;
 use quorate_runtime::config::HealingMode;
 use quorate_runtime::config::units;
-use quorate_runtime::http::client::HTTP_TIMEOUT;
+use quorate_runtime::http::client::{Access, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -39,9 +39,9 @@ pub(super) enum HealingAsk {
 }
 
 /// The answer to `GET /healing` of a node that can read the shared state, or else of any node.
-pub(super) fn state(addresses: &[String]) -> Result<Value, Failure> {
+pub(super) fn state(addresses: &[String], access: &Access) -> Result<Value, Failure> {
     let ask = |address: &str| {
-        let reply = Client::new(address, HTTP_TIMEOUT, None).get("/healing")?;
+        let reply = Client::reader(address, HTTP_TIMEOUT, access).get("/healing")?;
         Ok(serde_json::from_str::<Value>(&reply.body).unwrap_or_default())
     };
     let mut answers = addresses.iter().filter_map(|address| ask(address).ok());
@@ -63,11 +63,12 @@ pub(super) fn run(
     ask: Option<&HealingAsk>,
     addresses: &[String],
     token: impl FnOnce(Option<&PathBuf>) -> Result<Token, Failure>,
+    access: &Access,
     output: Output,
 ) -> Result<(), Failure> {
     let (token_file, path, text, json) = match ask {
         None | Some(HealingAsk::Status) => {
-            let state = state(addresses)?;
+            let state = state(addresses, access)?;
             output.print(|| describe(&state), || state.clone());
             return Ok(());
         }
@@ -93,10 +94,8 @@ pub(super) fn run(
             )
         }
     };
-    let token = token(token_file.as_ref())?;
-    from_any(addresses, |address| {
-        Ok(Client::new(address, 2 * HTTP_TIMEOUT, Some(token.clone())).post(&path)?)
-    })?;
+    let access = access.with_token(token(token_file.as_ref())?);
+    from_any(addresses, |address| Ok(Client::new(address, 2 * HTTP_TIMEOUT, &access).post(&path)?))?;
     output.print(|| text, || json);
     Ok(())
 }

@@ -18,6 +18,7 @@ use quorate_import::resp_client::Server;
 use quorate_import::target::Target;
 use quorate_import::values::{GEO_SET, Pass};
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::tls::{Connector, Trust};
 use serde_json::{Value, json};
@@ -177,12 +178,12 @@ impl ImportArgs {
 }
 
 impl ClusterArgs {
-    /// Returns the configuration's path, the configuration and the admin token. Fails if `--to` or `--user`
+    /// Returns the configuration's path, the configuration and the access for changes. Fails if `--to` or `--user`
     /// cannot connect, or if `--to` may belong to another cluster.
-    pub fn administer(&self) -> Result<(&Path, Resolved, Token), Failure> {
+    pub fn administer(&self) -> Result<(&Path, Resolved, Access), Failure> {
         let file = self.config.as_deref().ok_or_else(|| Failure::usage("pass --config FILE"))?;
         let config = crate::settings::read(file)?;
-        self.connect.install(Some(&config), false)?;
+        let access = self.connect.access(Some(&config), false)?;
         let token_file = self.connect.token_file.clone().unwrap_or_else(|| crate::files::token_file(&config));
         let token = Token::read(&token_file).map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
         if self.to.is_some() || self.user.is_some() {
@@ -198,7 +199,7 @@ impl ClusterArgs {
                 return Err(Failure::usage(why));
             }
         }
-        Ok((file, config, token))
+        Ok((file, config, access.with_token(token)))
     }
 
     pub fn servers(&self) -> Result<Vec<Server>, Failure> {

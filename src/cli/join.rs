@@ -21,6 +21,7 @@ use quorate_core::wire::members::MemberId;
 use quorate_replica::groups::token_key;
 use quorate_replica::identity::members::{has_learners, plan};
 use quorate_runtime::config::{self, Layers, ProtocolKind, Resolved};
+use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::{Token, key_in};
 use quorate_runtime::io::entropy::random_bytes;
 use quorate_runtime::log::{Identity, superblock};
@@ -84,7 +85,7 @@ fn create_in(
     let group = super::settings::read(of)?;
     check_can_change(&group, of)?;
     args.security.check_joins(&group)?;
-    tls::install_for(&group)?;
+    let access = tls::access_for(&group)?;
     let region = check_region(&group, region).map_err(Failure::usage)?;
     let number = args.id.ok_or_else(|| Failure::usage("--join needs the id of the new node; pass --id N"))?;
     let is_initial = |id: &MemberId| id.generation() == 0 && group.cluster.nodes().contains(id.position());
@@ -136,7 +137,7 @@ fn create_in(
     if !args.hosts.is_empty() && !layers.settings.contains_key("placement.cores") {
         layers.add_flag("--hosts", "placement.cores", "auto")?;
     }
-    Newcomer { id: member_id, region, group, layers, node, dir }.create(args.ca_key.as_deref())
+    Newcomer { id: member_id, region, group, layers, node, dir }.create(args.ca_key.as_deref(), &access)
 }
 
 fn check_region(config: &Resolved, region: Option<&str>) -> Result<Option<String>, String> {
@@ -179,11 +180,11 @@ struct Newcomer {
 }
 
 impl Newcomer {
-    fn create(self, ca_key: Option<&Path>) -> Result<NodeLayout, Failure> {
+    fn create(self, ca_key: Option<&Path>, access: &Access) -> Result<NodeLayout, Failure> {
         if !has_learners(&self.group) {
             return self.write(ca_key);
         }
-        let nodes = Nodes::find(&self.group, &[]);
+        let nodes = Nodes::find(&self.group, &[], access);
         plan::check_free(self.id, &nodes.membership).map_err(Failure::usage)?;
         // An id above 63 shares its position with lower ids. Only the running cluster knows whether one of
         // those has held it.
@@ -191,7 +192,7 @@ impl Newcomer {
         if reuses_position && !nodes.membership.retired.contains(self.id.position()) {
             nodes.check_answered()?;
         }
-        let (catalog, charter) = (nodes.signed_catalog(&self.group), self.charter_file());
+        let (catalog, charter) = (nodes.signed_catalog(&self.group, access), self.charter_file());
         let node = self.write(ca_key)?;
         write_charter(&nodes.membership, catalog.as_ref(), &charter)?;
         if reuses_position && !charter.exists() {

@@ -6,6 +6,7 @@ use super::output::{Output, columns};
 use clap::Args;
 use quorate_replica::status::overview::{Histogram, Overview, Summary};
 use quorate_runtime::config::units::show_duration;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::meter::Stage;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -61,8 +62,13 @@ struct SlowestStage {
     own_time: f64,
 }
 
-pub(crate) fn run(args: &LatencyArgs, addresses: &[String], output: Output) -> Result<(), Failure> {
-    let [earlier, later] = Sampler(addresses.to_vec()).sample_twice(args.window)?;
+pub(crate) fn run(
+    args: &LatencyArgs,
+    addresses: &[String],
+    access: &Access,
+    output: Output,
+) -> Result<(), Failure> {
+    let [earlier, later] = Sampler::new(addresses, access).sample_twice(args.window)?;
     let report = Report::of(&earlier.overview, &later);
     output.print(|| report.to_text(args.window), || json!(report));
     Ok(())

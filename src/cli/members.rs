@@ -29,6 +29,7 @@ use quorate_replica::identity::keys::{check_kind, generate, write};
 use quorate_replica::identity::members::{self, joining};
 use quorate_replica::sync::env::block_on;
 use quorate_runtime::config::{NativeClient, Resolved, units};
+use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::pkcs11::Purpose;
 use std::path::{Path, PathBuf};
@@ -234,9 +235,10 @@ pub(crate) fn run(
     class: Option<&str>,
     nodes: &[String],
     (config, file): (Option<&Resolved>, Option<&Path>),
+    access: &Access,
     output: Output,
 ) -> Result<(), Failure> {
-    let session = |how| Session::new(nodes, located(config, file)?, how, output);
+    let session = |how| Session::new(nodes, located(config, file)?, how, access, output);
     match command {
         MembersCommand::Readdress(args) => readdress::run(&session(&args.how)?, args),
         MembersCommand::Resume(how) => session(how)?.run(&Request::Resume, None),
@@ -249,7 +251,7 @@ pub(crate) fn run(
             (Some(name), MembersAsk::Promote(args) | MembersAsk::Remove(args)) => {
                 class::change(&session(&args.how)?, ask, name)
             }
-            _ => change(ask, nodes, config, file, output),
+            _ => change(ask, nodes, config, file, access, output),
         },
     }
 }
@@ -260,18 +262,19 @@ pub fn change(
     nodes: &[String],
     config: Option<&Resolved>,
     file: Option<&Path>,
+    access: &Access,
     output: Output,
 ) -> Result<(), Failure> {
-    let session = |how| Session::new(nodes, located(config, file)?, how, output);
+    let session = |how| Session::new(nodes, located(config, file)?, how, access, output);
     let read = |node| Newcomer::read(node, located(config, file)?.0);
     match ask {
         MembersAsk::List => unreachable!("the caller lists"),
-        MembersAsk::Charter(args) => certificate_chain::write(args, nodes, config, output),
+        MembersAsk::Charter(args) => certificate_chain::write(args, nodes, config, access, output),
         MembersAsk::Add(AddArgs { node, role: Role::Spare, .. }) => {
-            spare::add(&read(node)?, nodes, located(config, file)?, &node.how, output)
+            spare::add(&read(node)?, nodes, located(config, file)?, &node.how, access, output)
         }
         MembersAsk::Remove(args)
-            if spare::remove(args.id, nodes, located(config, file)?.0, &args.how, output)? =>
+            if spare::remove(args.id, nodes, located(config, file)?.0, &args.how, access, output)? =>
         {
             Ok(())
         }
@@ -421,12 +424,13 @@ impl<'a> Session<'a> {
         endpoints: &'a [String],
         (config, file): (&'a Resolved, &Path),
         how: &'a HowArgs,
+        access: &Access,
         output: Output,
     ) -> Result<Session<'a>, Failure> {
         let control = Control {
             endpoints,
             progress: output.progress(),
-            ..Control::new(config, how.token(config)?, how.wait())
+            ..Control::new(config, access.with_token(how.token(config)?), how.wait())
         };
         Ok(Session { control, config, key_file: how.key_file(file), how, output })
     }

@@ -7,8 +7,7 @@ use super::output::Output;
 use clap::Args;
 use quorate_replica::observations::{Connectivity, Observation};
 use quorate_replica::status::{Client, Facts};
-use quorate_runtime::http::client::{ClientError, in_parallel};
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::{Access, ClientError, in_parallel};
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -49,7 +48,7 @@ pub(super) fn section(view: Option<&Connectivity>) -> String {
 pub(super) fn monitor(
     args: &MonitorArgs,
     addresses: &[String],
-    token: &Token,
+    access: &Access,
     output: Output,
 ) -> Result<(), Failure> {
     if INTERVAL_MAX < args.interval {
@@ -60,7 +59,8 @@ pub(super) fn monitor(
     let (addresses, mut shown): (Vec<&String>, _) = (addresses.iter().collect(), None);
     loop {
         let began = Instant::now();
-        let answers = in_parallel(&addresses, |address| Client::new(address, ANSWER_WITHIN, None).status());
+        let answers =
+            in_parallel(&addresses, |address| Client::reader(address, ANSWER_WITHIN, access).status());
         let reached: Vec<_> = addresses
             .iter()
             .zip(&answers)
@@ -70,8 +70,7 @@ pub(super) fn monitor(
         let observations: Vec<&Observation> = views.filter_map(Connectivity::own).collect();
         let body = json!({ "monitor": args.name, "observations": observations }).to_string();
         let post = |address: &str| {
-            Client::new(address, ANSWER_WITHIN, Some(token.clone()))
-                .post_body("/partition/reports", body.as_bytes())
+            Client::new(address, ANSWER_WITHIN, access).post_body("/partition/reports", body.as_bytes())
         };
         let posted = in_parallel(&reached.iter().map(|(address, _)| *address).collect::<Vec<_>>(), post);
         let is_refusal =

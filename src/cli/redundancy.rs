@@ -2,7 +2,7 @@
 
 use crate::healing::table;
 use quorate_replica::status::Client;
-use quorate_runtime::http::client::{HTTP_TIMEOUT, in_parallel};
+use quorate_runtime::http::client::{Access, HTTP_TIMEOUT, in_parallel};
 use serde_json::{Value, json};
 
 /// The fault tolerance of the classes. Empty if no node reports it.
@@ -14,10 +14,10 @@ pub(super) struct Redundancy {
 
 impl Redundancy {
     /// Asks the nodes at these addresses, about one class or all.
-    pub fn ask(addresses: &[String], class: Option<&str>) -> Redundancy {
+    pub fn ask(addresses: &[String], class: Option<&str>, access: &Access) -> Redundancy {
         let get = |address: &str| {
             serde_json::from_str::<Value>(
-                &Client::new(address, HTTP_TIMEOUT, None).get("/tolerance").ok()?.body,
+                &Client::reader(address, HTTP_TIMEOUT, access).get("/tolerance").ok()?.body,
             )
             .ok()
         };

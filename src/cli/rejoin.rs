@@ -18,6 +18,7 @@ use quorate_replica::identity::members::{self, plan};
 use quorate_replica::sync::env::block_on;
 use quorate_runtime::config::{self, Resolved};
 use quorate_runtime::fs;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::pkcs11::Purpose;
 use quorate_runtime::io::restart;
@@ -85,13 +86,13 @@ fn holder(config: &Resolved, now: &Membership) -> Option<MemberId> {
 
 /// Queries the nodes, and returns their answers with the current membership. `None` unless a majority
 /// answers.
-fn find_members(config: &Resolved) -> Option<(Nodes, Membership)> {
-    let nodes = Some(Nodes::find(config, &[])).filter(|nodes| !nodes.answers.is_empty())?;
+fn find_members(config: &Resolved, access: &Access) -> Option<(Nodes, Membership)> {
+    let nodes = Some(Nodes::find(config, &[], access)).filter(|nodes| !nodes.answers.is_empty())?;
     let now = match members::has_learners(config) {
         true => nodes.membership.clone(),
         false => {
             let token = Token::read(&config.admin.token_file).ok()?;
-            block_on(Control::new(config, token, STEP_WAIT).members()).ok()?
+            block_on(Control::new(config, access.with_token(token), STEP_WAIT).members()).ok()?
         }
     };
     // Without a majority no replacement could finish, and the rest of the old directory may still be needed.
@@ -106,10 +107,10 @@ pub(crate) fn prepare(config: &Resolved, file: &Path, output: Output) -> Result<
     if !is_lost && members::check_not_removed(config).is_ok() {
         return Ok(false);
     }
-    crate::tls::install_for(config)?;
+    let access = crate::tls::access_for(config)?;
     let _alone =
         superblock::path(data).exists().then(|| superblock::lock(data)).transpose().map_err(io_failure)?;
-    let mut found = find_members(config);
+    let mut found = find_members(config, &access);
     if found.is_none() {
         (output.progress())(
             "this node cannot use its data directory, and waits for a majority of the members in order to rejoin",
@@ -117,7 +118,7 @@ pub(crate) fn prepare(config: &Resolved, file: &Path, output: Output) -> Result<
     }
     while found.is_none() && is_lost {
         std::thread::sleep(RETRY_PAUSE);
-        found = find_members(config);
+        found = find_members(config, &access);
     }
     // If no member has this node's address, the node was removed or never was a member. The normal start
     // reports that.
@@ -144,7 +145,7 @@ pub(crate) fn prepare(config: &Resolved, file: &Path, output: Output) -> Result<
         let charter = data.join("charter");
         // An empty file says that the members are still the initial ones.
         fs::update(&charter, b"", 0o644).map_err(failure)?;
-        write_charter(&now, nodes.signed_catalog(config).as_ref(), &charter)?;
+        write_charter(&now, nodes.signed_catalog(config, &access).as_ref(), &charter)?;
     }
     // The superblock comes last. Until it exists, a restart repeats the preparation.
     let identity = Identity { cluster: config.cluster.id.0, node: id.position() };
@@ -205,13 +206,13 @@ pub(crate) fn finish(config: &Resolved, file: &Path, output: Output) -> Result<b
     let path = config.node.dir.join(REJOINING);
     let old = std::fs::read_to_string(&path).ok().and_then(|text| MemberId::new(text.trim().parse().ok()?));
     let Some(old) = old else { return Ok(false) };
-    crate::tls::install_for(config)?;
+    let mut access = crate::tls::access_for(config)?;
     let key_file =
         std::env::var_os("QUORATE_OPERATOR_KEY").map_or(file.with_file_name("operator.key"), PathBuf::from);
     let config = config.clone();
     let body = move || {
         let (successor, mut reported) = (Successor::of(&config), None);
-        while let Err(Failure { message, .. }) = attempt(&config, old, &key_file) {
+        while let Err(Failure { message, .. }) = attempt(&config, old, &key_file, &access) {
             if reported.replace(message.clone()).is_none_or(|before| before != message) {
                 (output.progress())(&format!(
                     "this node has not replaced node {old} yet: {message}. It keeps trying. An operator can run `quorate ctl members \
@@ -219,6 +220,8 @@ pub(crate) fn finish(config: &Resolved, file: &Path, output: Output) -> Result<b
                 ));
             }
             std::thread::sleep(RETRY_PAUSE);
+            // The certificate or the read token may have been replaced meanwhile.
+            access = crate::tls::access_for(&config).unwrap_or(access);
         }
         // If the file stays, the next start finds nothing to do.
         let _ = std::fs::remove_file(&path);
@@ -231,8 +234,8 @@ pub(crate) fn finish(config: &Resolved, file: &Path, output: Output) -> Result<b
 }
 
 /// Tries once to replace the member `old` with this node. Succeeds at once if that has already happened.
-fn attempt(config: &Resolved, old: MemberId, key_file: &Path) -> Result<(), Failure> {
-    let (_, now) = find_members(config)
+fn attempt(config: &Resolved, old: MemberId, key_file: &Path, access: &Access) -> Result<(), Failure> {
+    let (_, now) = find_members(config, access)
         .ok_or_else(|| Failure::new(Exit::Error, "no majority of the members answers"))?;
     let (id, own) = (config.member_id(), members::configured(config));
     let has_joined = plan::has_joined(id, &own, &now);
@@ -248,7 +251,8 @@ fn attempt(config: &Resolved, old: MemberId, key_file: &Path) -> Result<(), Fail
     }
     let token = Token::read(&files::token_file(config)).map_err(io_failure)?;
     let load = || operator_key::load(key_file);
-    let control = Control { signer: Signer::Load(&load), ..Control::new(config, token, STEP_WAIT) };
+    let control =
+        Control { signer: Signer::Load(&load), ..Control::new(config, access.with_token(token), STEP_WAIT) };
     let request = Successor::of(config).replace(old, &now)?;
     block_on(control.submit(&request, &Options::default()))
         .map(drop)

@@ -27,7 +27,7 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
     let tls =
         config.tls.as_ref().map(|tls| Credentials::load(tls, config.cluster.post_quantum)).transpose()?;
     let guard = Guard::new(config, tls, |why| eprintln!("quorate: {why}"));
-    crate::tls::install_for(config)?;
+    let mut access = crate::tls::access_for(config)?;
     let listener =
         TcpListener::bind(admin).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
     let listener = listener.map_err(|error| {
@@ -45,7 +45,7 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
     std::thread::scope(|scope| {
         scope.spawn(|| endpoint::serve(&listener, config, &guard, (&epoch, &is_done)));
         loop {
-            let is_member = env::block_on(follower.step());
+            let is_member = env::block_on(follower.step(&access));
             epoch.store(follower.epoch(), Ordering::Relaxed);
             if !matches!(is_member, Ok(false)) {
                 is_done.store(true, Ordering::Relaxed);
@@ -54,7 +54,7 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
             std::thread::sleep(POLL_PAUSE);
             // A spare can wait for longer than a certificate lasts. Files that cannot be used leave the previous ones in place.
             if guard.tls.as_ref().is_some_and(|tls| tls.reload() == Ok(true)) {
-                let _ = crate::tls::install_for(config);
+                access = crate::tls::access_for(config).unwrap_or(access);
             }
         }
     })

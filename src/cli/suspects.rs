@@ -4,7 +4,7 @@ use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
 use clap::Args;
 use quorate_replica::status::Client;
-use quorate_runtime::http::client::{ClientError, in_parallel};
+use quorate_runtime::http::client::{Access, ClientError, in_parallel};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -40,9 +40,14 @@ pub(super) fn ask_all<T: Send>(
 }
 
 /// Runs the command against the admin endpoints `addresses`.
-pub(super) fn run(args: &SuspectsArgs, addresses: &[String], output: Output) -> Result<(), Failure> {
+pub(super) fn run(
+    args: &SuspectsArgs,
+    addresses: &[String],
+    access: &Access,
+    output: Output,
+) -> Result<(), Failure> {
     let ask = |address: &str| {
-        let body = Client::new(address, WAIT, None).get("/suspects")?.body;
+        let body = Client::reader(address, WAIT, access).get("/suspects")?.body;
         let foreign =
             || ClientError::Foreign { address: address.into(), why: "/suspects is no JSON object".into() };
         serde_json::from_str(&body).ok().filter(Value::is_object).ok_or_else(foreign)

@@ -3,7 +3,7 @@
 mod connect;
 mod setup;
 
-pub(crate) use connect::{BenchSecurity, ConnectArgs, install_for, without_scheme};
+pub(crate) use connect::{BenchSecurity, ConnectArgs, access_for, without_scheme};
 pub use setup::Security;
 pub(crate) use setup::{Joining, is_file_of_tls, replace_authority};
 
@@ -14,8 +14,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use quorate_node::admin::guard::{TLS_CERTIFICATE_PATH, TLS_KEY_PATH};
 use quorate_replica::status::Client;
 use quorate_runtime::config::{Resolved, Tls, address};
-use quorate_runtime::http::client::HTTP_TIMEOUT;
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::{Access, HTTP_TIMEOUT};
 use quorate_runtime::tls::{Authority, Certificate, Credentials, Issued, Subject, TlsError};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -224,14 +223,14 @@ fn renew_files(config: &Resolved, ca_key: Option<&Path>, days: u32) -> Result<St
 pub fn renew_node(
     config: &Resolved,
     address: &str,
-    token: &Token,
+    access: &Access,
     ca_key: Option<&Path>,
 ) -> Result<Option<String>, Failure> {
     let Some(authority) = config.tls.as_ref().map(|tls| authority_of(tls, ca_key)).transpose()?.flatten()
     else {
         return Ok(None);
     };
-    let client = Client::new(address, 2 * HTTP_TIMEOUT, Some(token.clone()));
+    let client = Client::new(address, 2 * HTTP_TIMEOUT, access);
     // The names come from the verified handshake, so a Byzantine node cannot get a certificate for another node's host.
     let Some(current) = client.certificate()? else { return Ok(None) };
     let ask = |path: &str, body: &str, field: &str| -> Result<String, Failure> {

@@ -4,6 +4,7 @@ use crate::activity::{Sample, Sampler, row};
 use crate::output::columns;
 use indicatif::HumanBytes;
 use quorate_replica::status::usage::{ClassUsage, NodeUsage};
+use quorate_runtime::http::client::Access;
 
 fn percent(ratio: f64) -> String {
     format!("{:.0} %", (100.0 * ratio).floor())
@@ -86,8 +87,8 @@ pub(crate) fn backup_summary(status: &quorate_control::backup::continuous::Statu
 }
 
 /// Says what dropping a class deletes.
-pub(crate) fn describe_deletion(addresses: &[String], name: &str) -> String {
-    let classes = Sampler(addresses.to_vec()).sample().unwrap_or_default().overview.usage.classes;
+pub(crate) fn describe_deletion(addresses: &[String], name: &str, access: &Access) -> String {
+    let classes = Sampler::new(addresses, access).sample().unwrap_or_default().overview.usage.classes;
     match classes.iter().find(|class| class.name == name) {
         Some(class) => {
             format!(

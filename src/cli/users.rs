@@ -6,15 +6,14 @@ use super::exit::Failure;
 use super::output::Output;
 use quorate_core::base::hex::to_hex;
 use quorate_replica::status::Client;
-use quorate_runtime::http::client::HTTP_TIMEOUT;
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::{Access, HTTP_TIMEOUT};
 use quorate_runtime::io::entropy::random_bytes;
 use serde_json::json;
 
-pub(super) fn reset_default(addresses: &[String], token: &Token, output: Output) -> Result<(), Failure> {
+pub(super) fn reset_default(addresses: &[String], access: &Access, output: Output) -> Result<(), Failure> {
     let password = to_hex(&random_bytes());
     from_any(addresses, |address| {
-        let client = Client::new(address, 2 * HTTP_TIMEOUT, Some(token.clone()));
+        let client = Client::new(address, 2 * HTTP_TIMEOUT, access);
         Ok(client.post_body("/users/reset-default", password.as_bytes())?)
     })?;
     output.print(

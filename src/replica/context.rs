@@ -9,7 +9,7 @@ use crate::sync::bell::{Give, once};
 use crate::sync::env;
 use quorate_core::base::NodeSet;
 use quorate_core::wire::current_membership::SharedMembership;
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::meter::{Metered, MetricsBoard};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +26,9 @@ pub struct Context {
     pub membership: SharedMembership,
     /// Makes this node's next keys.
     pub keys: Arc<dyn KeyMaker>,
-    /// The token that a modifying request must present. Without one, all such requests are refused.
-    pub token: Option<Token>,
+    /// How this node calls the admin endpoints of others. A modifying request to this node must present the same
+    /// token. Without one, all such requests are refused.
+    pub admin_access: Access,
     /// How many commits the store may lag behind while the node still counts as ready.
     pub applied_lag_max: u64,
     /// How long the data plane may take for an answer.

@@ -62,8 +62,9 @@ fn ask(stream: &mut BufReader<impl Read + Write>, command: &str) -> io::Result<S
 /// Returns an HTTPS client of the node's admin endpoint. `token` names the file with the token to send.
 fn reader(cluster: &Cluster, node: usize, token: Option<&str>) -> quorate_replica::status::Client {
     let token = token.map(|name| Token::read(&cluster.dir.join(name)).unwrap());
-    let access = Access { tls: Some(connector(cluster, None)), read_token: None };
-    quorate_replica::status::Client::new(&cluster.admins[node - 1], WAIT, token).with_access(access)
+    let access = Access::new(Some(connector(cluster, None)), None);
+    let access = token.map(|token| access.with_token(token)).unwrap_or(access);
+    quorate_replica::status::Client::new(&cluster.admins[node - 1], WAIT, &access)
 }
 
 /// Starts all nodes, and waits over HTTPS until they are ready.

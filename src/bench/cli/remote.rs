@@ -9,6 +9,7 @@ use crate::units::grouped;
 use crate::upkeep::Upkeep;
 use clap::Args;
 use quorate_runtime::config::address;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::{Token, TokenError};
 use quorate_runtime::tls::Trust;
 use std::path::{Path, PathBuf};
@@ -41,6 +42,8 @@ pub(super) struct Remote {
     agent_token: Option<PathBuf>,
     #[arg(skip)]
     trust: Option<Trust>,
+    #[arg(skip = Access::plain())]
+    pub access: Access,
 }
 
 pub(super) fn agent_token(path: &Path) -> Result<Token, LoadError> {
@@ -94,6 +97,11 @@ impl BenchArgs {
         self.remote.config.as_deref()
     }
 
+    /// Sets the TLS settings and the read token for all connections to servers. Without it, they are plain.
+    pub fn set_access(&mut self, access: Access) {
+        self.remote.access = access;
+    }
+
     /// Uses a running cluster's admin addresses, password and TLS trust wherever the flags give none. Without
     /// `--endpoints`, the load goes to the client ports of the nodes that answer.
     pub fn aim_at(
@@ -115,7 +123,7 @@ impl BenchArgs {
         if !self.endpoints.is_empty() {
             return Ok(());
         }
-        let answers = nodes::describe(&self.admins);
+        let answers = nodes::describe(&self.admins, &self.remote.access);
         self.endpoints =
             answers.iter().flatten().filter_map(|node| node["client"].as_str().map(String::from)).collect();
         let why = answers
@@ -138,7 +146,7 @@ impl BenchArgs {
         );
         let text = |keys| format!("Deleted {} keys that begin with {prefix:?}.", grouped(keys as f64));
         Ok(Some(text(
-            Upkeep::open(&self.endpoints, self.remote.user.as_deref(), &plan)?
+            Upkeep::open(&self.endpoints, self.remote.user.as_deref(), &plan, &self.remote.access)?
                 .clean(&prefix, &|keys| bar.set_message(text(keys)))?,
         )))
     }

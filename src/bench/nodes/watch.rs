@@ -2,7 +2,7 @@
 
 use super::{Node, histogram_of, threads};
 use crate::plan::Plan;
-use quorate_runtime::http::client::{Client, in_parallel};
+use quorate_runtime::http::client::{Access, Client, in_parallel};
 use quorate_runtime::meter::Stage;
 use serde_json::Value;
 use std::sync::Arc;
@@ -28,8 +28,8 @@ fn ask(client: &Client, admin: &str, path: &str) -> Result<Value, String> {
 }
 
 /// Fetches each node's description of its host.
-pub(crate) fn describe(admins: &[String]) -> Vec<Result<Value, String>> {
-    in_parallel(admins, |admin| ask(&Client::new(admin, REPLY_WITHIN, None), admin, "/host"))
+pub(crate) fn describe(admins: &[String], access: &Access) -> Vec<Result<Value, String>> {
+    in_parallel(admins, |admin| ask(&Client::reader(admin, REPLY_WITHIN, access), admin, "/host"))
 }
 
 /// The sampling threads, and a reference count by which they notice that the watcher was dropped and stop.
@@ -37,13 +37,13 @@ pub(crate) struct Watcher(Vec<JoinHandle<Result<Node, String>>>, Arc<()>);
 
 impl Watcher {
     /// Call it when the warm-up begins.
-    pub fn start(admins: &[String], plan: &Plan) -> Watcher {
+    pub fn start(admins: &[String], plan: &Plan, access: &Access) -> Watcher {
         let (alive, start, times) =
             (Arc::new(()), Instant::now(), [plan.warm_up, plan.duration].map(|it| it.as_secs_f64()));
         let spawn = |admin: String| {
-            let alive = Arc::downgrade(&alive);
+            let (alive, access) = (Arc::downgrade(&alive), access.clone());
             std::thread::spawn(move || {
-                watch(&admin, times[1], &|| start.elapsed().as_secs_f64() - times[0], &|| {
+                watch(&admin, &access, times[1], &|| start.elapsed().as_secs_f64() - times[0], &|| {
                     0 < alive.strong_count()
                 })
             })
@@ -81,11 +81,12 @@ impl Sample {
 /// began, which are negative during the warm-up.
 fn watch(
     admin: &str,
+    access: &Access,
     length: f64,
     now: &dyn Fn() -> f64,
     is_alive: &dyn Fn() -> bool,
 ) -> Result<Node, String> {
-    let client = Client::new(admin, REPLY_WITHIN, None).with_keep_alive();
+    let client = Client::reader(admin, REPLY_WITHIN, access).with_keep_alive();
     let description = ask(&client, admin, "/host")?;
     let mut node = Node { id: description["node"].as_u64().unwrap_or(0), description, ..Node::default() };
     let take = |due: f64| {

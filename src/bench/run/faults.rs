@@ -8,6 +8,7 @@ use crate::proxy::{Shape, control};
 use clap::Args;
 use quorate_consensus::{Capabilities, Submission};
 use quorate_core::base::Arrange;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::io::clock;
 use std::io;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -67,6 +68,7 @@ pub(crate) struct LeaderDelay {
     /// The address of the proxy's control port.
     control: String,
     endpoints: Vec<String>,
+    access: Access,
     /// The network conditions of the links that are not held back.
     shape: Shape,
     capabilities: Capabilities,
@@ -82,7 +84,13 @@ impl LeaderDelay {
     /// `cluster` must have a proxy, whose links have the network conditions `shape`.
     pub fn new(cluster: &Cluster, shape: Shape, capabilities: Capabilities) -> LeaderDelay {
         let control = cluster.control().expect("the cluster was started with a proxy").to_owned();
-        LeaderDelay { control, endpoints: cluster.endpoints(), shape, capabilities }
+        LeaderDelay {
+            control,
+            endpoints: cluster.endpoints(),
+            access: cluster.access().clone(),
+            shape,
+            capabilities,
+        }
     }
 
     pub fn start(self) -> RunningDelay {
@@ -109,7 +117,7 @@ impl LeaderDelay {
             return Some((elapsed.as_millis() / ROTATE_AFTER.as_millis()) as usize % self.endpoints.len());
         }
         let state = |endpoint: &String| {
-            let info = node_info::info(endpoint, None).ok()?;
+            let info = node_info::info(endpoint, None, &self.access).ok()?;
             let term =
                 info.lines().find_map(|line| line.strip_prefix("quorate_term:")?.trim().parse().ok())?;
             Some((term, info.lines().any(|line| line.trim_end() == "role:master")))

@@ -179,7 +179,8 @@ impl Testbed {
         let mut system = SystemUnderTest::start(options, observer)?;
         let groups = system.prepare_groups(options, observer)?;
         if let Some(script) = &options.script {
-            Upkeep::open(&system.all, options.user.as_deref(), &options.plan)?.set_up(script)?;
+            Upkeep::open(&system.all, options.user.as_deref(), &options.plan, &options.access)?
+                .set_up(script)?;
         }
         system.silence(options.faults.silent_nodes);
         Ok(Testbed { options: options.clone(), system, groups, preload, host: None })
@@ -237,7 +238,7 @@ impl Testbed {
         let setup = Setup { script: options.script.as_ref(), user: options.user.as_deref(), ..setup };
         let admins = system.cluster.as_ref().map_or_else(|| options.admins.clone(), Cluster::admins);
         let (mut watch, killed_at) =
-            (Watch::new(&system.processes, (admins, plan), observer), KilledAt::default());
+            (Watch::new(&system.processes, (admins, plan, &options.access), observer), KilledAt::default());
         let killer =
             Killer { armed: options.kill_leader_at, leader: system.leader, killed_at: killed_at.clone() };
         watch.killer = Some(killer);
@@ -247,7 +248,7 @@ impl Testbed {
             system.cluster.as_ref().and_then(Cluster::native).map_or_else(own_driver, as_native)?;
         let disk = system.place.as_ref().and_then(|place| StallMonitor::of_disk(place.path()));
         let cores = StallMonitor::of_cores();
-        let servers = (&system.endpoints[..], system.tls());
+        let servers = (&system.endpoints[..], system.tls(&options.access));
         let generate = |observer: &mut dyn Observer| {
             let history = history.as_mut().map(|history| &mut **history as &mut dyn HistoryRecorder);
             generate((options, setup, plan), driver.as_mut(), servers, killed_at, observer, history)
@@ -258,7 +259,7 @@ impl Testbed {
         let faults = schedule::assess(&options.schedule, &injected?, &measured.recorder);
         system.complete(&mut measured.recorder.details, watch.nodes.take(), options, plan)?;
         if let Some(history) = history {
-            read_back(setup, plan, &system.all, &measured.touched, history)?;
+            read_back(setup, plan, &system.all, &options.access, &measured.touched, history)?;
         }
         let [disk_standstills, core_standstills] = [disk, cores].map(|stall_monitor| stall_monitor?.end());
         // A native client ends before the nodes do.
@@ -389,9 +390,9 @@ impl Outcome {
 impl SystemUnderTest {
     /// Returns the TLS connector for the load, if it needs one. The hardware baseline and the native client
     /// speak plaintext.
-    fn tls(&self) -> Option<Connector> {
+    fn tls(&self, access: &Access) -> Option<Connector> {
         let is_plain = self._baseline.is_some() || self.cluster.as_ref().and_then(Cluster::native).is_some();
-        Access::current().tls.filter(|_| !is_plain && !self.endpoints.iter().all(|it| it.contains('/')))
+        access.connector().filter(|_| !is_plain && !self.endpoints.iter().all(|it| it.contains('/')))
     }
 
     /// Completes `details` after a load, with the nodes' samples and the recall of a script's searches.
@@ -406,7 +407,8 @@ impl SystemUnderTest {
         // A local node is silent only because of a fault that was asked for.
         details.gaps.retain(|_| self.cluster.is_none());
         if let Some(script) = &options.script {
-            details.recall = Upkeep::open(&self.all, options.user.as_deref(), plan)?.recall(script)?;
+            details.recall =
+                Upkeep::open(&self.all, options.user.as_deref(), plan, &options.access)?.recall(script)?;
         }
         Ok(())
     }
@@ -434,6 +436,7 @@ impl SystemUnderTest {
                     native: *native,
                     attack: attack.clone(),
                     variant: options.plan.seed,
+                    access: options.access.clone(),
                 };
                 let cluster = Cluster::start_with(&settings, topology)?;
                 let leader = groups::await_all(&cluster, topology, options.is_leaderless(), observer)?;
@@ -448,7 +451,12 @@ impl SystemUnderTest {
                     endpoints.truncate(1);
                 }
                 let attack = attack.as_ref().map(|name| {
-                    let group = Group { processes: &processes, admins: &cluster.admins(), leader };
+                    let group = Group {
+                        processes: &processes,
+                        admins: &cluster.admins(),
+                        leader,
+                        access: &options.access,
+                    };
                     let attack = Attack::amid(name, &group, options.plan.duration);
                     let is_spared = |node: &usize| attack.spares(processes[*node]);
                     endpoints = (0..*nodes).filter(is_spared).map(|node| all[node].clone()).collect();
@@ -493,7 +501,7 @@ impl SystemUnderTest {
             _ => is_aimed && topology.fits(plan) && faults.silent_nodes == 0,
         };
         if 1 < busy_groups && direct_to_leaders {
-            let leaders = groups::leaders(&cluster.admins(), busy_groups)?;
+            let leaders = groups::leaders(&cluster.admins(), busy_groups, &options.access)?;
             self.leader = Some(self.processes[leaders[0]]);
             // Connection `c` starts at endpoint `c`, and moves to the next when it breaks.
             let first_choices = leaders.iter().cycle().take(plan.connections).map(|node| &self.all[*node]);
@@ -541,7 +549,8 @@ impl SystemUnderTest {
             // Probe through a node that survives. With fewer than three nodes, no quorum remains to recover.
             let mut nodes = self.processes.iter().zip(self.cluster.as_ref()?.endpoints());
             let (_, survivor) = nodes.find(|(id, endpoint)| **id != victim && self.all.contains(endpoint))?;
-            (3 <= self.all.len()).then(|| Recovery::watch(survivor, keys, victim, killed_at.clone()))
+            (3 <= self.all.len())
+                .then(|| Recovery::watch(survivor, keys, victim, killed_at.clone(), options.access.clone()))
         };
         [if 1 < topology.busy() { topology.busy_probes() } else { Vec::new() }, topology.idle_probes()]
             .map(watch)

@@ -11,6 +11,7 @@ use crate::schedule::{Action, Fault};
 use crate::topology::Topology;
 use crate::workload::FRESH_BYTES;
 use crate::workload::mix::{Mix, REGIONS};
+use quorate_runtime::http::client::Access;
 use quorate_runtime::io::pipe;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -45,6 +46,8 @@ pub(crate) struct Options {
     pub arrivals: Arrivals,
     /// The admin endpoints of servers that are not local.
     pub admins: Vec<String>,
+    /// How to reach the admin endpoints. Client ports use the same TLS settings.
+    pub access: Access,
     /// The workload from a TOML file, if one was chosen.
     pub script: Option<crate::workload::script::Script>,
     pub user: Option<String>,
@@ -187,6 +190,7 @@ impl Options {
             mix: None,
             arrivals: self.arrivals,
             admins: Vec::new(),
+            access: self.access.clone(),
             script: None,
             user: None,
             team: Default::default(),

@@ -7,6 +7,7 @@ use crate::machine;
 use crate::nodes::Watcher;
 use crate::plan::Plan;
 use crate::report::CpuPerOperation;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::io::{clock, process};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -70,14 +71,18 @@ pub(super) struct Watch<'a> {
     pub attack: Option<Attack>,
     pub delay: Option<LeaderDelay>,
     pub running_delay: Option<RunningDelay>,
-    /// The admin endpoints and the plan with which `nodes` is started.
-    watched: (Vec<String>, &'a Plan),
+    /// The admin endpoints, the plan and the access with which `nodes` is started.
+    watched: (Vec<String>, &'a Plan, &'a Access),
     pub nodes: Option<Watcher>,
     next: &'a mut dyn Observer,
 }
 
 impl<'a> Watch<'a> {
-    pub fn new(processes: &[u32], watched: (Vec<String>, &'a Plan), next: &'a mut dyn Observer) -> Watch<'a> {
+    pub fn new(
+        processes: &[u32],
+        watched: (Vec<String>, &'a Plan, &'a Access),
+        next: &'a mut dyn Observer,
+    ) -> Watch<'a> {
         Watch {
             processes: processes.to_vec(),
             cpu_at_start: Vec::new(),
@@ -137,7 +142,9 @@ impl Observer for Watch<'_> {
                 let mean = memory.iter().sum::<u64>().checked_div(memory.len() as u64);
                 self.memory = mean.zip(memory.iter().max().copied());
             }
-            Phase::WarmUp => self.nodes = Some(Watcher::start(&self.watched.0, self.watched.1)),
+            Phase::WarmUp => {
+                self.nodes = Some(Watcher::start(&self.watched.0, self.watched.1, self.watched.2))
+            }
             Phase::Done => {}
         }
         self.next.phase(phase);

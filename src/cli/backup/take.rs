@@ -12,7 +12,7 @@ use quorate_core::base::hex::to_hex;
 use quorate_replica::sync::env;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs as durable;
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::Access;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -41,13 +41,13 @@ pub(crate) fn run(
     args: &BackupArgs,
     addresses: &[String],
     config: Option<&Resolved>,
-    token: &Token,
+    access: &Access,
     output: Output,
 ) -> Result<(), Failure> {
     let partial = args.create_partial()?;
     let mut file = durable::File::from(partial.reopen().map_err(|error| args.unwritable(error))?);
     let Taken { header, end, gaps, warnings } =
-        save(&mut file, (addresses, config, token), args.partial, output)?;
+        save(&mut file, (addresses, config, access), args.partial, output)?;
     file.sync_all().map_err(|error| args.unwritable(error))?;
     args.publish(partial)?;
     let (id, checksum, total) =
@@ -73,11 +73,11 @@ pub(crate) fn run(
 /// left out instead of failing it.
 pub(crate) fn save(
     file: &mut durable::File,
-    (addresses, config, token): (&[String], Option<&Resolved>, &Token),
+    (addresses, config, access): (&[String], Option<&Resolved>, &Access),
     allows_missing: bool,
     output: Output,
 ) -> Result<Taken, Failure> {
-    let request = Request { addresses: &distinct(addresses), config, token, allows_missing };
+    let request = Request { addresses: &distinct(addresses), config, access, allows_missing };
     Ok(env::block_on(take(&request, file, &mut Progress::new("saving groups", 0, output)))?)
 }
 

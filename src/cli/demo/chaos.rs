@@ -49,7 +49,7 @@ pub(super) fn check(layout: &Layout) -> Result<(), Failure> {
 /// The schedule: calm for one and a half periods, then a fault for one period, and so on.
 pub(super) struct Chaos<'a> {
     layout: &'a Layout,
-    token: Token,
+    access: Access,
     period: Duration,
     next_at: Instant,
     injected: usize,
@@ -59,20 +59,28 @@ pub(super) struct Chaos<'a> {
 }
 
 impl<'a> Chaos<'a> {
-    pub fn start(layout: &'a Layout, period: Duration) -> Result<Chaos<'a>, Failure> {
+    pub fn start(layout: &'a Layout, period: Duration, access: &Access) -> Result<Chaos<'a>, Failure> {
         let token =
             Token::read(&layout.token_file).map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
         let load = Arc::new(());
         for node in &layout.nodes {
-            let (address, running) = (node.client.clone(), Arc::downgrade(&load));
+            let (address, access, running) = (node.client.clone(), access.clone(), Arc::downgrade(&load));
             std::thread::spawn(move || {
-                while send_load(&address, &running).is_err() && 0 < running.strong_count() {
+                while send_load(&address, &running, &access).is_err() && 0 < running.strong_count() {
                     std::thread::sleep(10 * LOAD_PAUSE);
                 }
             });
         }
         let next_at = Instant::now() + period * 3 / 2;
-        Ok(Chaos { layout, token, period, next_at, injected: 0, active: None, _load: load })
+        Ok(Chaos {
+            layout,
+            access: access.with_token(token),
+            period,
+            next_at,
+            injected: 0,
+            active: None,
+            _load: load,
+        })
     }
 
     /// Begins or ends a fault if that is due.
@@ -130,18 +138,16 @@ impl<'a> Chaos<'a> {
     }
 
     fn delay_flushes(&self, node: &NodeLayout, by: &str) -> bool {
-        Client::new(&node.admin, TIMEOUT, Some(self.token.clone()))
-            .post(&format!("/flush-delay?to={by}"))
-            .is_ok()
+        Client::new(&node.admin, TIMEOUT, &self.access).post(&format!("/flush-delay?to={by}")).is_ok()
     }
 }
 
 /// Connects to a node, and sends load until `running` is dropped. Every reply is one line, because the
 /// commands are `INCR` and `EXISTS`.
-fn send_load(address: &str, running: &Weak<()>) -> io::Result<()> {
+fn send_load(address: &str, running: &Weak<()>, access: &Access) -> io::Result<()> {
     let stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
-    match Access::current().tls {
+    match access.connector() {
         Some(connector) => send_on(BufReader::new(connector.connect(address, stream)?), running),
         None => send_on(BufReader::new(stream), running),
     }

@@ -11,7 +11,7 @@ use quorate_consensus::ProtocolKind;
 use quorate_control::members::{blocking, permit};
 use quorate_replica::status::Client;
 use quorate_runtime::config::groups;
-use quorate_runtime::http::client::HTTP_TIMEOUT;
+use quorate_runtime::http::client::{Access, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -55,7 +55,7 @@ pub(crate) fn run(
     output: Output,
 ) -> Result<(), Failure> {
     match ask {
-        None | Some(AdaptAsk::Status) => return status(target.addresses, output),
+        None | Some(AdaptAsk::Status) => return status(target.addresses, target.access, output),
         Some(AdaptAsk::Permit(PermitArgs { name, to, rounds, access })) => {
             let survey = target.survey(true, access)?;
             let switches = permit::plan(&survey, name, *to, usize::from(*rounds))?;
@@ -82,9 +82,9 @@ pub(crate) fn run(
     Ok(())
 }
 
-fn status(addresses: &[String], output: Output) -> Result<(), Failure> {
+fn status(addresses: &[String], access: &Access, output: Output) -> Result<(), Failure> {
     let ask = |address: &str| {
-        let reply = Client::new(address, HTTP_TIMEOUT, None).get("/adapt")?;
+        let reply = Client::reader(address, HTTP_TIMEOUT, access).get("/adapt")?;
         Ok(serde_json::from_str::<Value>(&reply.body).unwrap_or_default())
     };
     let mut nodes: Vec<Value> = addresses.iter().filter_map(|address| ask(address).ok()).collect();

@@ -18,7 +18,7 @@ use quorate_control::members::survey::Survey;
 use quorate_core::base::level;
 use quorate_replica::status::Client;
 use quorate_runtime::config::units::{self, show_duration};
-use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT, in_parallel};
+use quorate_runtime::http::client::{Access, ClientError, HTTP_TIMEOUT, in_parallel};
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::wait;
 use serde_json::json;
@@ -100,10 +100,12 @@ pub(crate) fn run(
     match ask {
         BackupAsk::Start(args) => start(args, target, token(args.access.token_file.as_ref())?, output),
         BackupAsk::Stop(args) => stop(args, target, token(args.access.token_file.as_ref())?, output),
-        BackupAsk::Status => status(target.addresses, output),
-        BackupAsk::Checkpoint(PlainArgs { access }) => {
-            checkpoint(target.addresses, (access, token(access.token_file.as_ref())?), output)
-        }
+        BackupAsk::Status => status(target.addresses, target.access, output),
+        BackupAsk::Checkpoint(PlainArgs { access }) => checkpoint(
+            target.addresses,
+            (access, &target.access.with_token(token(access.token_file.as_ref())?)),
+            output,
+        ),
     }
 }
 
@@ -161,8 +163,9 @@ impl StartArgs {
 
 /// Returns the plan that was stopped last. It is not signed, so a majority of the nodes must report the same
 /// one.
-fn stopped_plan(addresses: &[String]) -> Result<Option<Plan>, Failure> {
-    let plans = Vec::from_iter(statuses(addresses)?.into_iter().filter_map(|(_, it)| it.stopped_plan));
+fn stopped_plan(addresses: &[String], access: &Access) -> Result<Option<Plan>, Failure> {
+    let plans =
+        Vec::from_iter(statuses(addresses, access)?.into_iter().filter_map(|(_, it)| it.stopped_plan));
     let has_majority =
         |plan: &&Plan| addresses.len() < 2 * plans.iter().filter(|other| other == plan).count();
     Ok(plans.iter().find(has_majority).cloned())
@@ -174,11 +177,11 @@ fn check_access(
     addresses: &[String],
     plan: &str,
     access: &AccessArgs,
-    token: &Token,
+    admin_access: &Access,
     may_create: bool,
 ) -> Result<Vec<String>, Failure> {
     let ask = |address: &str, query: &str| {
-        Client::new(address, access.wait(), Some(token.clone()))
+        Client::new(address, access.wait(), admin_access)
             .post_body(&format!("{PATH}/check{query}"), plan.as_bytes())
     };
     let is_down = |answer: &Result<_, ClientError>| matches!(answer, Err(ClientError::Connect { .. }));
@@ -207,7 +210,7 @@ fn check_access(
 fn start(args: &StartArgs, target: &Target<'_>, token: Token, output: Output) -> Result<(), Failure> {
     let survey = target.survey(false, &args.access)?;
     let running = Plan::of(&survey.catalog);
-    let stopped = if running.is_none() { stopped_plan(&survey.addresses)? } else { None };
+    let stopped = if running.is_none() { stopped_plan(&survey.addresses, target.access)? } else { None };
     let plan = args.plan(running.as_ref(), stopped)?;
     let text = serde_json::to_string(&plan)
         .map_err(|_| Failure::usage("--credentials-file is not UTF-8; rename it"))?;
@@ -221,7 +224,13 @@ fn start(args: &StartArgs, target: &Target<'_>, token: Token, output: Output) ->
             "these settings take {bytes} bytes, but the limit is {limit}; {cure}"
         )));
     }
-    let mut warnings = check_access(&survey.addresses, &text, &args.access, &token, args.to.is_some())?;
+    let mut warnings = check_access(
+        &survey.addresses,
+        &text,
+        &args.access,
+        &target.access.with_token(token.clone()),
+        args.to.is_some(),
+    )?;
     warnings.extend(plan.recipients.is_empty().then(|| "it is not encrypted; --encrypt-to does that".into()));
     publish(Some(text), &survey, (target, &args.access, token), output)?;
     output.print(
@@ -238,14 +247,18 @@ fn start(args: &StartArgs, target: &Target<'_>, token: Token, output: Output) ->
 }
 
 /// Waits until the backup has every write that was acknowledged so far. The error says why it does not.
-fn flush(addresses: &[String], (access, token): (&AccessArgs, &Token), output: Output) -> Result<(), String> {
+fn flush(
+    addresses: &[String],
+    (access, admin_access): (&AccessArgs, &Access),
+    output: Output,
+) -> Result<(), String> {
     let (path, mut progress) =
         (format!("{PATH}/checkpoint?flush"), Progress::new("shipping the last writes", 0, output));
     progress.begin(2);
     // A restore uses a checkpoint of an eventually consistent class only if the shipped log reaches past its
     // time. So wait for those checkpoints first, and then for the log.
     for is_log in [false, true] {
-        let ask = |address: &str| Client::new(address, HTTP_TIMEOUT, Some(token.clone())).post(&path);
+        let ask = |address: &str| Client::new(address, HTTP_TIMEOUT, admin_access).post(&path);
         let wanted_ms =
             ask_all(addresses, ask).map_err(|why| why.message)?.iter().map(|(_, it)| it.now_ms).max();
         let is_done = |it: &Status| match is_log {
@@ -254,7 +267,7 @@ fn flush(addresses: &[String], (access, token): (&AccessArgs, &Token), output: O
         };
         let (mut moved, mut reached) = (Instant::now(), (None, 0));
         loop {
-            let nodes = statuses(addresses).map_err(|why| why.message)?;
+            let nodes = statuses(addresses, admin_access).map_err(|why| why.message)?;
             if has_compared(&nodes) && nodes.iter().any(|(_, it)| is_done(it)) {
                 break;
             }
@@ -292,7 +305,7 @@ fn stop(args: &StopArgs, target: &Target<'_>, token: Token, output: Output) -> R
     let (survey, began) = (target.survey(false, &args.access)?, Instant::now());
     let is_running = Plan::of(&survey.catalog).is_some();
     let flushed = if is_running && !args.now {
-        flush(&survey.addresses, (&args.access, &token), output)
+        flush(&survey.addresses, (&args.access, &target.access.with_token(token.clone())), output)
     } else {
         Ok(())
     };
@@ -302,7 +315,7 @@ fn stop(args: &StopArgs, target: &Target<'_>, token: Token, output: Output) -> R
     let nodes = wait::poll(
         deadline.saturating_sub(began.elapsed()),
         POLL_PAUSE,
-        || statuses(&survey.addresses).unwrap_or_default(),
+        || statuses(&survey.addresses, target.access).unwrap_or_default(),
         |nodes| !is_running || nodes.iter().all(|(_, it)| it.stopped.is_some()),
     );
     let restorable_ms = nodes.iter().filter_map(|(_, it)| it.stopped?.restorable_ms).max();
@@ -366,8 +379,8 @@ fn ask_all(
     failure.filter(|_| answers.is_empty()).map_or(Ok(answers), |error| Err(error.into()))
 }
 
-fn statuses(addresses: &[String]) -> Result<Vec<(String, Status)>, Failure> {
-    ask_all(addresses, |address| Client::new(address, HTTP_TIMEOUT, None).get(PATH))
+fn statuses(addresses: &[String], access: &Access) -> Result<Vec<(String, Status)>, Failure> {
+    ask_all(addresses, |address| Client::reader(address, HTTP_TIMEOUT, access).get(PATH))
 }
 
 /// Prints when the backup was stopped and what it can restore, and returns the failure that says that none
@@ -404,8 +417,8 @@ fn unverified_warning(nodes: &[(String, Status)]) -> Option<String> {
         .then(|| format!("the destination may have lost the continuous backup; {why}"))
 }
 
-fn status(addresses: &[String], output: Output) -> Result<(), Failure> {
-    let nodes = statuses(addresses)?;
+fn status(addresses: &[String], access: &Access, output: Output) -> Result<(), Failure> {
+    let nodes = statuses(addresses, access)?;
     // Use the most informative status. It prefers one that reports lost objects, because the other nodes
     // learn of a loss a moment later.
     let order =
@@ -442,17 +455,16 @@ fn status(addresses: &[String], output: Output) -> Result<(), Failure> {
 
 fn checkpoint(
     addresses: &[String],
-    (access, token): (&AccessArgs, Token),
+    (access, admin_access): (&AccessArgs, &Access),
     output: Output,
 ) -> Result<(), Failure> {
     let path = format!("{PATH}/checkpoint");
-    let first =
-        ask_all(addresses, |address| Client::new(address, HTTP_TIMEOUT, Some(token.clone())).post(&path))?;
+    let first = ask_all(addresses, |address| Client::new(address, HTTP_TIMEOUT, admin_access).post(&path))?;
     let (mut progress, mut moved, mut sent) =
         (Progress::new("shipping checkpoints", 0, output), Instant::now(), 0);
     progress.begin(first.iter().map(|(_, it)| it.checkpoints_due).sum());
     loop {
-        let nodes = statuses(addresses)?;
+        let nodes = statuses(addresses, admin_access)?;
         let since = |(address, now): &(String, Status)| {
             let before = first
                 .iter()

@@ -33,13 +33,13 @@ pub(super) fn run(
     if let Request::Drop(name) = &request
         && std::io::stderr().is_terminal()
     {
-        output.progress()(&crate::usage::describe_deletion(&survey.addresses, name));
+        output.progress()(&crate::usage::describe_deletion(&survey.addresses, name, target.access));
     }
     let mut witnesses = NodeSet::default();
     if matches!(request, Request::Create(_)) {
         check_not_rotating(&survey.catalog)?;
         quorate_control::members::resize::check_not_resizing(&survey.catalog)?;
-        witnesses = block_on(survey.witnesses(access.wait()));
+        witnesses = block_on(survey.witnesses(access.wait(), target.access));
     }
     let request = request.with_witness(
         &survey.catalog,
@@ -70,12 +70,13 @@ pub(super) fn connect(
     token: Token,
     output: Output,
 ) -> Result<Driver, Failure> {
+    let admin_access = target.access.with_token(token);
     let wait = access.wait();
     let operator = survey.is_signed.then(|| operator_key(target, access, survey)).transpose()?;
     if let Some(key) = &operator {
-        sign_present((target.addresses, target.config), &token, key, wait, output.progress())?;
+        sign_present((target.addresses, target.config), &admin_access, key, wait, output.progress())?;
     }
-    Ok(Driver::new(survey, token, operator, wait, output.progress()))
+    Ok(Driver::new(survey, admin_access, operator, wait, output.progress()))
 }
 
 fn operator_key(target: &Target<'_>, access: &AccessArgs, survey: &Survey) -> Result<SigningKey, Failure> {

@@ -7,7 +7,7 @@ use quorate_control::members::blocking::poll;
 use quorate_control::members::poll::{Answers, object};
 use quorate_replica::status::Client;
 use quorate_runtime::config::units::show_size;
-use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
+use quorate_runtime::http::client::{Access, ClientError, HTTP_TIMEOUT};
 use serde_json::{Value, json};
 
 /// This many groups fit one response, even with the longest names and prefixes.
@@ -15,8 +15,8 @@ const PAGE_GROUPS: usize = 4096;
 /// The fields of a group that all nodes with the same catalog report alike.
 const DEFINED: [&str; 7] = ["id", "name", "protocol", "switching_from", "prefix", "members", "state"];
 
-pub(super) fn run(addresses: &[String], output: Output) -> Result<(), Failure> {
-    let answers = poll(addresses, usize::MAX, HTTP_TIMEOUT, fetch, |_| false);
+pub(super) fn run(addresses: &[String], access: &Access, output: Output) -> Result<(), Failure> {
+    let answers = fetch_all(addresses, access);
     let (version, groups) = merge(&answers).ok_or_else(|| answers.failure(1))?;
     let others = answers.values.iter().filter(|(_, report)| report["version"] != *version);
     let others =
@@ -31,14 +31,19 @@ pub(super) fn run(addresses: &[String], output: Output) -> Result<(), Failure> {
 }
 
 /// The groups that the list shows.
-pub(crate) fn merged(addresses: &[String]) -> Result<Vec<Value>, Failure> {
-    let answers = poll(addresses, usize::MAX, HTTP_TIMEOUT, fetch, |_| false);
+pub(crate) fn merged(addresses: &[String], access: &Access) -> Result<Vec<Value>, Failure> {
+    let answers = fetch_all(addresses, access);
     Ok(merge(&answers).ok_or_else(|| answers.failure(1))?.1)
 }
 
+fn fetch_all(addresses: &[String], access: &Access) -> Answers {
+    let access = access.clone();
+    poll(addresses, usize::MAX, HTTP_TIMEOUT, move |address| fetch(address, &access), |_| false)
+}
+
 /// One node's report, with all pages joined.
-fn fetch(address: &str) -> Result<Value, ClientError> {
-    let client = Client::new(address, HTTP_TIMEOUT, None);
+fn fetch(address: &str, access: &Access) -> Result<Value, ClientError> {
+    let client = Client::reader(address, HTTP_TIMEOUT, access);
     let mut all: Vec<Value> = Vec::new();
     loop {
         let after = all.last().and_then(|group| group["id"].as_u64()).unwrap_or(0);

@@ -27,6 +27,7 @@ use quorate_control::members::survey::{self, Survey};
 use quorate_control::members::{self, Control, Options, Outcome, Signer};
 use quorate_core::base::NodeSet;
 use quorate_runtime::config::{Resolved, groups, regions, units};
+use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::Token;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -125,6 +126,8 @@ struct AccessArgs {
 pub(super) struct Target<'a> {
     /// The admin endpoints.
     pub addresses: &'a [String],
+    /// How to reach the endpoints. A change adds its token.
+    pub access: &'a Access,
     pub config: Option<&'a Resolved>,
     pub config_file: Option<&'a Path>,
 }
@@ -151,11 +154,11 @@ impl Target<'_> {
             config: self.config,
             signer,
             progress: output.progress(),
-            ..Control::at(self.addresses, token, access.wait())
+            ..Control::at(self.addresses, self.access.with_token(token.clone()), access.wait())
         };
         let outcome = report::submit(&control, request, &Options { dry_run, ..Options::default() })?;
         if !dry_run {
-            self.renew_spares(access, control.token.clone(), output);
+            self.renew_spares(access, token, output);
         }
         Ok(outcome)
     }
@@ -166,7 +169,7 @@ impl Target<'_> {
         let control = Control {
             endpoints: self.addresses,
             progress: output.progress(),
-            ..Control::new(config, token, access.wait())
+            ..Control::new(config, self.access.with_token(token), access.wait())
         };
         spare::renew(
             &control,
@@ -177,7 +180,7 @@ impl Target<'_> {
     /// Surveys the cluster before a change. `adds_byzantine` says whether the change makes a class
     /// Byzantine-tolerant.
     fn survey(&self, adds_byzantine: bool, access: &AccessArgs) -> Result<Survey, Failure> {
-        let target = survey::Target { addresses: self.addresses, config: self.config };
+        let target = survey::Target { addresses: self.addresses, config: self.config, access: self.access };
         Ok(Survey::ask(&target, adds_byzantine, access.wait())?)
     }
 }
@@ -190,7 +193,7 @@ pub(super) fn run(
     output: Output,
 ) -> Result<(), Failure> {
     let (request, access) = match ask {
-        None | Some(GroupsAsk::List) => return list::run(target.addresses, output),
+        None | Some(GroupsAsk::List) => return list::run(target.addresses, target.access, output),
         Some(GroupsAsk::SetProtocol(args)) => {
             return switch::run(args, target, token(args.access.token_file.as_ref())?, output);
         }

@@ -131,7 +131,8 @@ fn enable(how: &HowArgs, target: &Target<'_>, mut token: Token, output: Output) 
 }
 
 fn status(target: &Target<'_>, output: Output) -> Result<(), Failure> {
-    let cluster = survey::Target { addresses: target.addresses, config: target.config };
+    let cluster =
+        survey::Target { addresses: target.addresses, config: target.config, access: target.access };
     let catalog = Survey::ask(&cluster, false, HTTP_TIMEOUT)?.catalog;
     let text = |rules: &[u8]| {
         Vec::from_iter(decode_list(rules).into_iter().flatten().map(|it| it.escape_ascii().to_string()))

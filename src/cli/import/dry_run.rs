@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 pub(super) fn capacity(args: &ImportArgs, target: &mut Target) -> Result<Capacity, Failure> {
     let partitions = match args.cluster.config.as_deref().map(crate::settings::read).transpose()? {
         Some(config) => {
-            args.cluster.connect.install(Some(&config), false)?;
-            let groups = crate::groups::list::merged(&crate::ctl::present(&config))?;
+            let access = args.cluster.connect.access(Some(&config), false)?;
+            let groups = crate::groups::list::merged(&crate::ctl::present(&config, &access), &access)?;
             groups.iter().filter(|group| group["state"] == "active").map(partition).collect()
         }
         None => {

@@ -7,7 +7,7 @@ use clap::Args;
 use quorate_control::members::{Control, Options, Request, Step};
 use quorate_core::wire::members::MemberId;
 use quorate_runtime::config::{Resolved, units};
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::Access;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -37,10 +37,10 @@ pub(crate) fn run(
     args: &DrainArgs,
     id: Option<u32>,
     (addresses, config): (&[String], Option<&Resolved>),
-    token: Token,
+    access: Access,
     output: Output,
 ) -> Result<(), Failure> {
-    let control = Control::at(addresses, token, Duration::from_secs(args.wait));
+    let control = Control::at(addresses, access, Duration::from_secs(args.wait));
     let control = Control { config, progress: output.progress(), ..control };
     let request = Request::Drain { node: id.and_then(MemberId::new), undo: args.undo };
     let outcome = submit(&control, &request, &Options { dry_run: args.dry_run, ..Options::default() })?;

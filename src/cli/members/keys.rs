@@ -12,6 +12,7 @@ use quorate_core::wire::members::{MemberId, Membership};
 use quorate_replica::identity::keys;
 use quorate_replica::sync::env::{block_on, random_bytes};
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::io::pkcs11::Purpose;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -60,15 +61,19 @@ pub fn change_keys(
     nodes: &[String],
     config: Option<&Resolved>,
     file: Option<&Path>,
+    access: &Access,
     output: Output,
 ) -> Result<(), Failure> {
     let (config, file) = located(config, file)?;
     match ask {
-        KeysAsk::Rotate(args) => {
-            Rotation { session: Session::new(nodes, (config, file), &args.how, output)?, config, args }.run()
+        KeysAsk::Rotate(args) => Rotation {
+            session: Session::new(nodes, (config, file), &args.how, access, output)?,
+            config,
+            args,
         }
+        .run(),
         KeysAsk::RotateOperator(OperatorArgs { to, how }) => {
-            rotate_operator(&Session::new(nodes, (config, file), how, output)?, to)
+            rotate_operator(&Session::new(nodes, (config, file), how, access, output)?, to)
         }
     }
 }
@@ -150,7 +155,11 @@ impl Rotation<'_> {
                 let now = &outcome.membership;
                 expiry = self.renew_certificate(*id, now)?;
                 self.require_all(now, count)?;
-                block_on(rekey::await_links(rekey::member(*id, now)?, self.config));
+                block_on(rekey::await_links(
+                    rekey::member(*id, now)?,
+                    self.config,
+                    &self.session.control.access,
+                ));
                 self.session.output.progress()(&format!("node {id} has new keys ({count} of {})", ids.len()));
             }
         }
@@ -161,10 +170,14 @@ impl Rotation<'_> {
         Ok(Outcome { summary, ..outcome })
     }
 
+    fn access(&self) -> Result<Access, Failure> {
+        Ok(self.session.control.access.with_token(self.args.how.token(self.config)?))
+    }
+
     /// Returns the new expiry, or `None` without TLS or without the CA's key.
     fn renew_certificate(&self, id: MemberId, now: &Membership) -> Result<Option<String>, Failure> {
-        let (address, token) = (&rekey::member(id, now)?.admin, self.args.how.token(self.config)?);
-        crate::tls::renew_node(self.config, address, &token, self.args.ca_key.as_deref()).map_err(|why| {
+        let (address, access) = (&rekey::member(id, now)?.admin, self.access()?);
+        crate::tls::renew_node(self.config, address, &access, self.args.ca_key.as_deref()).map_err(|why| {
             let message =
                 format!("node {id} has new keys, but its certificate was not renewed: {}", why.message);
             Failure::new(why.exit, message)
@@ -177,12 +190,15 @@ impl Rotation<'_> {
         if self.config.tls.is_none() {
             return Ok(String::new());
         }
-        let (token, ca_key) = (self.args.how.token(self.config)?, self.args.ca_key.as_deref());
+        let (access, ca_key) = (self.access()?, self.args.ca_key.as_deref());
         let members = self.session.members()?.members;
-        let state = healing::state(&Vec::from_iter(members.iter().map(|it| it.admin.clone())))?;
+        let state = healing::state(
+            &Vec::from_iter(members.iter().map(|it| it.admin.clone())),
+            &self.session.control.access,
+        )?;
         let renew = |spare: &serde_json::Value| {
             let (id, address) = (&spare["id"], spare["admin"].as_str().unwrap_or_default());
-            match crate::tls::renew_node(self.config, address, &token, ca_key) {
+            match crate::tls::renew_node(self.config, address, &access, ca_key) {
                 Ok(None) => String::new(),
                 Ok(Some(expiry)) => format!("\nthe new certificate of spare {id} expires on {expiry}"),
                 Err(why) => format!("\nwarning: the certificate of spare {id} was not renewed: {why}"),
@@ -212,6 +228,6 @@ impl Rotation<'_> {
 
     /// Waits up to `wait` for all members to reach the epoch of `now`, and returns those that have not.
     fn lagging(&self, now: &Membership, wait: Duration) -> Vec<MemberId> {
-        block_on(rekey::await_members(now, self.config, &self.session.control.token, wait))
+        block_on(rekey::await_members(now, self.config, &self.session.control.access, wait))
     }
 }

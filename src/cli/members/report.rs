@@ -10,7 +10,7 @@ use quorate_core::base::hex::from_hex;
 use quorate_core::wire::members::MemberRole;
 use quorate_replica::status::{Client, Facts};
 use quorate_replica::sync::env::block_on;
-use quorate_runtime::http::client::HTTP_TIMEOUT;
+use quorate_runtime::http::client::{Access, HTTP_TIMEOUT};
 use serde_json::{Value, json};
 
 pub(crate) fn submit(
@@ -74,11 +74,14 @@ pub(crate) fn with_warnings(text: String, plan: &Plan) -> String {
 }
 
 /// For `ctl status`: the unfinished changes in the newest catalog that one of these nodes shows.
-pub(crate) fn unfinished<'a>(nodes: impl Iterator<Item = (&'a String, &'a Facts)>) -> Vec<String> {
+pub(crate) fn unfinished<'a>(
+    nodes: impl Iterator<Item = (&'a String, &'a Facts)>,
+    access: &Access,
+) -> Vec<String> {
     let mut nodes: Vec<_> = nodes.filter(|(_, facts)| 0 < facts.catalog_version).collect();
     nodes.sort_by_key(|(_, facts)| facts.catalog_version);
     let catalog = nodes.iter().rev().find_map(|(address, _)| {
-        let reply = Client::new(address, HTTP_TIMEOUT, None).get("/members?catalog").ok()?;
+        let reply = Client::reader(address, HTTP_TIMEOUT, access).get("/members?catalog").ok()?;
         Catalog::decode(&from_hex(serde_json::from_str::<Value>(&reply.body).ok()?["catalog"].as_str()?)?)
     });
     catalog.map(|catalog| catalog.unfinished()).unwrap_or_default()

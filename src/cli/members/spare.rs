@@ -15,7 +15,7 @@ use quorate_replica::identity::members::has_learners;
 use quorate_replica::status::Client;
 use quorate_replica::sync::env::block_on;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::HTTP_TIMEOUT;
+use quorate_runtime::http::client::{Access, HTTP_TIMEOUT};
 use serde_json::json;
 use std::path::Path;
 
@@ -24,6 +24,7 @@ pub(super) fn add(
     addresses: &[String],
     (config, file): (&Resolved, &Path),
     how: &HowArgs,
+    access: &Access,
     output: Output,
 ) -> Result<(), Failure> {
     if how.dry_run {
@@ -31,7 +32,7 @@ pub(super) fn add(
             "a spare is in no group, so there is no plan to show; leave out --dry-run",
         ));
     }
-    let session = Session::new(addresses, (config, file), how, output)?;
+    let session = Session::new(addresses, (config, file), how, access, output)?;
     let load = || load(&session.key_file);
     let mut notes = block_on(spares::add(
         &Control { signer: Signer::Load(&load), ..session.control.clone() },
@@ -48,13 +49,13 @@ pub(super) fn add(
             path.display()
         ));
     }
-    if blocking::ask(&new.member.admin, "/members", config).is_none() {
+    if blocking::ask(&new.member.admin, "/members", config, access).is_none() {
         notes.push(format!(
             "it does not run; start it with `quorate start --standby --config {}`",
             new.file.display()
         ));
     }
-    if let Some(mode) = healing::state(addresses)?["mode"].as_str().filter(|mode| *mode != "act") {
+    if let Some(mode) = healing::state(addresses, access)?["mode"].as_str().filter(|mode| *mode != "act") {
         notes.push(format!(
             "the healing mode is {mode}, so it is not used until `quorate ctl healing mode act`"
         ));
@@ -82,14 +83,15 @@ pub(super) fn remove(
     addresses: &[String],
     config: &Resolved,
     how: &HowArgs,
+    access: &Access,
     output: Output,
 ) -> Result<bool, Failure> {
     let lists_it = |(_, answer): &(String, serde_json::Value)| {
         answer["members"].as_array().into_iter().flatten().any(|member| member["id"] == id.get())
     };
     let is_listed = |state| healing::spares(&state).iter().any(|spare| spare["id"] == id.get());
-    if blocking::ask_all(addresses, "/members", config).iter().any(lists_it)
-        || !healing::state(addresses).is_ok_and(is_listed)
+    if blocking::ask_all(addresses, "/members", config, access).iter().any(lists_it)
+        || !healing::state(addresses, access).is_ok_and(is_listed)
     {
         return Ok(false);
     }
@@ -98,9 +100,8 @@ pub(super) fn remove(
             "a spare is in no group, so there is no plan to show; leave out --dry-run",
         ));
     }
-    let (token, path) = (how.token(config)?, format!("/healing/spares/remove?id={id}"));
-    let post =
-        |address: &String| Client::new(address, 2 * HTTP_TIMEOUT, Some(token.clone())).post(&path).err();
+    let (access, path) = (access.with_token(how.token(config)?), format!("/healing/spares/remove?id={id}"));
+    let post = |address: &String| Client::new(address, 2 * HTTP_TIMEOUT, &access).post(&path).err();
     // Every node deletes its shares of the operator's approval.
     let mut errors: Vec<_> = addresses.iter().filter_map(post).collect();
     if errors.len() == addresses.len() {

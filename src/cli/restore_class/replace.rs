@@ -59,16 +59,16 @@ pub(super) fn run(args: &ClassArgs, output: Output) -> Result<(), Failure> {
             "--replace discards the present keys of the class {name}; pass --yes"
         )));
     }
-    let (config_file, config, token) = args.cluster.administer()?;
+    let (config_file, config, access) = args.cluster.administer()?;
     let key_file = args.operator_key.clone().unwrap_or_else(|| config_file.with_file_name("operator.key"));
-    let (addresses, load) = (crate::ctl::present(&config), || crate::operator_key::load(&key_file));
+    let (addresses, load) = (crate::ctl::present(&config, &access), || crate::operator_key::load(&key_file));
     let control = Control {
         endpoints: &addresses,
         signer: Signer::Load(&load),
         progress: output.progress(),
-        ..Control::new(&config, token, Duration::from_secs(args.wait.clamp(1, u32::MAX.into())))
+        ..Control::new(&config, access, Duration::from_secs(args.wait.clamp(1, u32::MAX.into())))
     };
-    let target = Target { addresses: &addresses, config: Some(&config) };
+    let target = Target { addresses: &addresses, config: Some(&config), access: &control.access };
     let catalog = Survey::ask(&target, false, control.wait)?.catalog;
     let now = block_on(control.check_may_restore(&catalog))?;
 

@@ -58,9 +58,9 @@ impl ConnectArgs {
         Ok(configured.or_else(|| is_asked.then(Trust::default)).map(with_flags))
     }
 
-    /// Configures TLS and the read token for all later connections of this process, from the flags or else
-    /// from `config`. `wants_tls` says that an endpoint's scheme or another flag asks for TLS.
-    pub fn install(&self, config: Option<&Resolved>, wants_tls: bool) -> Result<(), Failure> {
+    /// Returns the TLS settings and the read token for admin endpoints, from the flags or else from `config`.
+    /// `wants_tls` says that an endpoint's scheme or another flag asks for TLS.
+    pub fn access(&self, config: Option<&Resolved>, wants_tls: bool) -> Result<Access, Failure> {
         let tls = self.connector(config, wants_tls)?;
         let is_closed = config.is_some_and(|config| !config.admin.open_reads);
         // Use a token even if this node's reads are open, because those of other nodes may not be.
@@ -75,16 +75,13 @@ impl ConnectArgs {
             }
             token => token.and_then(Result::ok),
         };
-        if tls.is_some() || read_token.is_some() {
-            Access { tls, read_token }.install();
-        }
-        Ok(())
+        Ok(Access::new(tls, read_token))
     }
 }
 
 /// The same for a command that has only a node's configuration.
-pub(crate) fn install_for(config: &Resolved) -> Result<(), Failure> {
-    ConnectArgs::default().install(Some(config), false)
+pub(crate) fn access_for(config: &Resolved) -> Result<Access, Failure> {
+    ConnectArgs::default().access(Some(config), false)
 }
 
 /// The values of `--endpoints` with each TLS scheme replaced by its plain form, and whether there was one.
@@ -122,7 +119,7 @@ impl BenchSecurity {
     pub fn apply(
         &self,
         args: &BenchArgs,
-        admins_of: fn(&Resolved) -> Vec<String>,
+        admins_of: fn(&Resolved, &Access) -> Vec<String>,
         output: Output,
     ) -> Result<(BenchArgs, Option<Scratch>), Failure> {
         let (mut args, (endpoints, wants_tls)) = (args.clone(), without_scheme(&args.endpoints));
@@ -130,16 +127,15 @@ impl BenchSecurity {
         if !endpoints.is_empty() || config.is_some() {
             let (config, wants_tls) = (config.as_ref(), wants_tls || self.tls);
             args.endpoints = endpoints;
-            self.connect.install(config, wants_tls)?;
+            let access = self.connect.access(config, wants_tls)?;
+            let admins = config.map(|config| admins_of(config, &access)).unwrap_or_default();
+            args.set_access(access);
             let password = config.and_then(|it| it.client.password.as_ref()).map(|it| it.0.clone());
-            args.aim_at(
-                config.map(admins_of).unwrap_or_default(),
-                password,
-                self.connect.trust(config, wants_tls)?,
-            )?;
+            args.aim_at(admins, password, self.connect.trust(config, wants_tls)?)?;
             return Ok((args, None));
         }
-        let (scratch, settings) = self.tls.then(|| local_bench(self.post_quantum)).transpose()?.unzip();
+        let (scratch, settings) =
+            self.tls.then(|| local_bench(&mut args, self.post_quantum)).transpose()?.unzip();
         let post_quantum = self.post_quantum.then(|| "cluster.post_quantum=true".into());
         let is_chosen = args.set.iter().any(|pair| pair.contains("peer.encrypt"));
         let like_baseline = (args.limit && !self.tls && !self.post_quantum && !is_chosen).then(|| {
@@ -153,13 +149,14 @@ impl BenchSecurity {
     }
 }
 
-/// A throw-away CA for the local cluster of `bench --tls`. Returns its directory and the nodes' settings.
-fn local_bench(post_quantum: bool) -> Result<(Scratch, Vec<String>), Failure> {
+/// Creates a throw-away CA for the local cluster of `bench --tls`, and makes `args` trust it. Returns its
+/// directory and the nodes' settings.
+fn local_bench(args: &mut BenchArgs, post_quantum: bool) -> Result<(Scratch, Vec<String>), Failure> {
     let scratch = Scratch::new("bench-tls");
     let (ca, [cert, key]) = (scratch.path().join(CA_CERT), files_of(scratch.path(), "node"));
     write_issued(&create_authority(scratch.path())?.issue(&node_subject(0, []))?, &cert, &key)?;
     let trust = Trust { ca_file: Some(ca.clone()), post_quantum, ..Trust::default() };
-    Access { tls: Some(Connector::new(&trust)?), read_token: None }.install();
+    args.set_access(Access::new(Some(Connector::new(&trust)?), None));
     let files = [("ca_file", ca), ("cert_file", cert), ("key_file", key)];
     let settings = files.map(|(key, path)| format!("tls.{key}={}", path.display()));
     Ok((scratch, settings.into_iter().chain(["admin.open_reads=true".into()]).collect()))
@@ -185,7 +182,7 @@ mod tests {
             ("bench --limit --set peer.encrypt=true", false),
         ] {
             let Bench { args, security } = clap::Parser::parse_from(line.split(' '));
-            let (args, _) = security.apply(&args, |_| Vec::new(), Output::Json).unwrap();
+            let (args, _) = security.apply(&args, |_, _| Vec::new(), Output::Json).unwrap();
             assert_eq!(args.set.contains(&"peer.encrypt=false".into()), is_off, "{line}");
         }
     }

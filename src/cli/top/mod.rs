@@ -11,6 +11,7 @@ use clap::Args;
 use quorate_replica::status::health::{Finding, Health, State};
 use quorate_replica::status::overview::{GroupView, Histogram, MemberView, Summary};
 use quorate_replica::status::usage::NodeUsage;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::meter::Stage;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -64,8 +65,13 @@ struct View {
     warnings: Vec<String>,
 }
 
-pub(crate) fn run(args: &TopArgs, addresses: &[String], output: Output) -> Result<(), Failure> {
-    let mut sampler = Sampler(addresses.to_vec());
+pub(crate) fn run(
+    args: &TopArgs,
+    addresses: &[String],
+    access: &Access,
+    output: Output,
+) -> Result<(), Failure> {
+    let mut sampler = Sampler::new(addresses, access);
     if args.once || output == Output::Json || !io::stdout().is_terminal() {
         let [earlier, later] = sampler.sample_twice(args.interval.max(Duration::from_millis(1200)))?;
         output.print(|| View::of(&earlier, &later).to_text(), || to_json(&earlier, &later));

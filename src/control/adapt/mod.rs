@@ -29,7 +29,7 @@ use quorate_replica::replica::agent::Question;
 use quorate_replica::status::Status;
 use quorate_replica::status::audit::Kind;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::Access;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -52,7 +52,7 @@ struct Host {
     status: Arc<Status>,
     probe: Arc<dyn Probe>,
     directory: Directory,
-    token: Option<Token>,
+    admin_access: Access,
 }
 
 /// The inputs of the parts in one period.
@@ -141,7 +141,7 @@ pub fn start(context: &Context) -> std::io::Result<Option<Sender<()>>> {
         status: context.status.clone(),
         probe: context.probe.clone(),
         directory,
-        token: context.token.clone(),
+        admin_access: context.admin_access.clone(),
     };
     let (running, stop) = bounded(0);
     std::thread::Builder::new().name("adapt".into()).spawn(move || {

@@ -56,7 +56,7 @@ impl Policy {
             && let Some(catalog) = next.permit.step.combine(&next.shares)
             && let Some(own) = tick.nodes.members.iter().find(|member| member.id.0 == tick.me())
         {
-            let client = Client::new(&own.admin, HTTP_TIMEOUT, tick.host.token.clone());
+            let client = Client::new(&own.admin, HTTP_TIMEOUT, &tick.host.admin_access);
             // A failure is tried again in a later period.
             let publish = move || drop(client.post_body("/catalog", &catalog));
             self.publishing = std::thread::Builder::new().name("adapt switch".into()).spawn(publish).ok();

@@ -10,7 +10,7 @@ use quorate_core::base::{GroupId, SortedMap};
 use quorate_core::machine::Applier;
 use quorate_replica::groups::captures::CaptureItem;
 use quorate_replica::sync::env;
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::Access;
 use quorate_store::{
     BUCKET_BITS, ExportStep, HashKey, Keyspace, Loading, Options, Store, bucket_bits_of, id_of,
 };
@@ -56,7 +56,7 @@ fn keyspace(store: &mut Store) -> &mut Keyspace {
 
 /// The merged states of a few groups.
 pub(super) struct Merger<'a> {
-    pub token: &'a Token,
+    pub access: &'a Access,
     pub key: HashKey,
     pub progress: &'a mut dyn Progress,
     pub states: SortedMap<GroupId, Store>,
@@ -85,7 +85,7 @@ impl Merger<'_> {
     ) -> Result<(), String> {
         let groups: BTreeSet<GroupId> = remaining.keys().copied().collect();
         let opened =
-            Transfer::open((&node.address, ""), self.token, groups, Role::Source(env::random_bytes())).await;
+            Transfer::open((&node.address, ""), self.access, groups, Role::Source(env::random_bytes())).await;
         let (mut transfer, mut current) = (opened.map_err(|error| error.to_string())?, None);
         while let Some((group, item)) = transfer.next_item().await? {
             match (item, current.take()) {

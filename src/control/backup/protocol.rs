@@ -16,8 +16,7 @@ use futures_lite::AsyncReadExt;
 use quorate_core::base::{Digest, GroupId};
 use quorate_replica::groups::captures::CaptureItem;
 use quorate_replica::sync::env;
-use quorate_runtime::http::client::ClientError;
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::{Access, ClientError};
 use quorate_store::Damage;
 use quorate_store::snapshot::ranges::Indexing;
 use serde::{Deserialize, Serialize};
@@ -206,13 +205,13 @@ pub(super) struct Transfer {
 impl Transfer {
     pub async fn open(
         (address, query): (&str, &str),
-        token: &Token,
+        access: &Access,
         groups: BTreeSet<GroupId>,
         role: Role,
     ) -> Result<Transfer, ClientError> {
         let request = CaptureRequest { groups: groups.iter().map(|group| group.0).collect(), role };
         let request = serde_json::to_vec(&request).expect("plain data");
-        let client = env::Client::new(address, SILENCE_MAX, Some(token.clone()));
+        let client = env::Client::new(address, SILENCE_MAX, access);
         Ok(Transfer {
             body: client.post_streaming(&[CAPTURE_PATH, query].concat(), &request).await?,
             expected: groups,

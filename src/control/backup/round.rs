@@ -12,8 +12,7 @@ use super::survey::Node;
 use quorate_core::base::{Arrange, GroupId, SortedMap, SortedSet};
 use quorate_replica::groups::captures::{CaptureItem, Marker};
 use quorate_replica::sync::env;
-use quorate_runtime::http::client::HTTP_TIMEOUT;
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::{Access, HTTP_TIMEOUT};
 use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
@@ -27,7 +26,7 @@ const FRAMES_MAX: usize = 1024;
 const METADATA: &str = "?metadata";
 
 pub(super) struct Fetcher<'a> {
-    pub token: &'a Token,
+    pub access: &'a Access,
     pub writer: Writer<'a>,
     pub progress: &'a mut dyn Progress,
     /// The nodes that have failed as a source. They are tried last.
@@ -55,9 +54,9 @@ impl From<io::Error> for AttemptError {
 }
 
 impl<'a> Fetcher<'a> {
-    pub fn new(token: &'a Token, writer: Writer<'a>, progress: &'a mut dyn Progress) -> Fetcher<'a> {
+    pub fn new(access: &'a Access, writer: Writer<'a>, progress: &'a mut dyn Progress) -> Fetcher<'a> {
         let (failed, silent, differing) = Default::default();
-        Fetcher { token, writer, progress, failed, is_group_one_empty: false, silent, differing }
+        Fetcher { access, writer, progress, failed, is_group_one_empty: false, silent, differing }
     }
 
     /// Copies `groups` into the backup, and returns those that no source could deliver. `needed` of the
@@ -105,11 +104,11 @@ impl<'a> Fetcher<'a> {
         needed: usize,
     ) -> Result<(), AttemptError> {
         let (marker, groups) = (Marker(env::random_bytes()), remaining.keys().copied().collect());
-        let verifiers = Verifiers::start(others, &groups, marker, self.token).await;
+        let verifiers = Verifiers::start(others, &groups, marker, self.access).await;
         self.silent.extend(verifiers.all.iter().filter(|one| !one.is_ready).map(|one| one.node.clone()));
         let opened = Transfer::open(
             (&source.address, if self.is_group_one_empty { METADATA } else { "" }),
-            self.token,
+            self.access,
             groups,
             Role::Source(marker.0),
         )
@@ -184,14 +183,14 @@ impl Verifiers {
         nodes: Vec<Node>,
         groups: &BTreeSet<GroupId>,
         marker: Marker,
-        token: &Token,
+        access: &Access,
     ) -> Verifiers {
         let ((sender, frames), role) = (env::channel(FRAMES_MAX), Role::Verifier(marker.hash().0));
         let read = |(index, node): (usize, &Node)| {
-            let (sender, address, token, groups) =
-                (sender.clone(), node.address.clone(), token.clone(), groups.clone());
+            let (sender, address, access, groups) =
+                (sender.clone(), node.address.clone(), access.clone(), groups.clone());
             env::spawn(async move {
-                if let Ok(mut transfer) = Transfer::open((&address, METADATA), &token, groups, role).await {
+                if let Ok(mut transfer) = Transfer::open((&address, METADATA), &access, groups, role).await {
                     while let Ok(frame) = transfer.next_frame().await {
                         sender.send((index, Some(frame))).await;
                     }

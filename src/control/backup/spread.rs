@@ -51,17 +51,16 @@ impl Fetcher<'_> {
         let mut transfers = Vec::new();
         for (source, share) in shares {
             let opened =
-                Transfer::open((&source.address, "?wait"), self.token, share, Role::Source(marker.0)).await;
+                Transfer::open((&source.address, "?wait"), self.access, share, Role::Source(marker.0)).await;
             transfers.push((source, opened.map_err(|why| self.blame(source, why.to_string()))?));
         }
         let (first, path) = (transfers[0].0, format!("{BARRIER_PATH}?class={}", groups[0].0));
-        let barrier = env::Client::new(&first.address, STALL_MAX, Some(self.token.clone()))
-            .post_body(&path, &marker.0)
-            .await;
+        let barrier =
+            env::Client::new(&first.address, STALL_MAX, self.access).post_body(&path, &marker.0).await;
         barrier.map_err(|why| self.blame(first, why.to_string()))?;
         for (source, transfer) in transfers {
             let (mut failed, nobody) =
-                (Remaining::new(), Verifiers::start(Vec::new(), &BTreeSet::new(), marker, self.token).await);
+                (Remaining::new(), Verifiers::start(Vec::new(), &BTreeSet::new(), marker, self.access).await);
             match self.receive(&mut failed, (source, transfer), nobody, 1).await {
                 Err(AttemptError::Source(why)) => return Err(self.blame(source, why)),
                 other => other?,

@@ -7,8 +7,7 @@ use crate::failure::{Failure, Kind};
 use quorate_core::base::{Arrange, SortedMap, SortedSet};
 use quorate_replica::sync::env;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::ClientError;
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::{Access, ClientError};
 use std::time::Duration;
 
 /// Longer than the time for which a node tries to reach group 1.
@@ -20,8 +19,8 @@ pub struct Request<'a> {
     pub addresses: &'a [String],
     /// The configuration of any node, if there is one.
     pub config: Option<&'a Resolved>,
-    /// The admin token.
-    pub token: &'a Token,
+    /// Includes the admin token.
+    pub access: &'a Access,
     /// Whether groups that cannot be saved are left out, instead of failing the backup.
     pub allows_missing: bool,
 }
@@ -63,8 +62,8 @@ struct Answers {
 /// Asks the given nodes, then all nodes that they list if some were left out, and returns the layout on which
 /// enough of them agree.
 pub(super) async fn survey(request: &Request<'_>) -> Result<Cluster, Failure> {
-    let Request { addresses: given, config, token, allows_missing } = *request;
-    let (mut answers, mut warnings) = (Answers::ask(given, token).await, Vec::new());
+    let Request { addresses: given, config, access, allows_missing } = *request;
+    let (mut answers, mut warnings) = (Answers::ask(given, access).await, Vec::new());
     let is_byzantine = config.is_some_and(|config| config.catalog().needs_signature(&config.catalog()))
         || answers.surveys.iter().any(|(_, survey)| survey.manifest.is_byzantine());
     let needed = if is_byzantine { answers.weak_quorum() } else { 1 };
@@ -88,7 +87,7 @@ pub(super) async fn survey(request: &Request<'_>) -> Result<Cluster, Failure> {
         // The answers from the given and from the listed addresses are never mixed, because a faulty node
         // could answer under two addresses.
         let listed: Vec<String> = first.endpoints.iter().map(|(_, address)| address.clone()).collect();
-        let others = Answers::ask(&listed, token).await;
+        let others = Answers::ask(&listed, access).await;
         if answers.surveys.len() < others.surveys.len() {
             answers = others;
         }
@@ -130,10 +129,10 @@ pub(super) async fn survey(request: &Request<'_>) -> Result<Cluster, Failure> {
 }
 
 impl Answers {
-    async fn ask(addresses: &[String], token: &Token) -> Answers {
+    async fn ask(addresses: &[String], access: &Access) -> Answers {
         let mut seen = SortedSet::new();
         let addresses: Vec<&String> = addresses.iter().filter(|address| seen.insert(*address)).collect();
-        let replies = env::join_all(addresses.iter().map(|address| ask(address, token))).await;
+        let replies = env::join_all(addresses.iter().map(|address| ask(address, access))).await;
         let mut answers = Answers { asked: addresses.len(), ..Answers::default() };
         for (address, reply) in addresses.into_iter().zip(replies) {
             match reply {
@@ -242,14 +241,13 @@ impl Answers {
     }
 }
 
-async fn ask(address: &str, token: &Token) -> Result<SurveyReply, ClientError> {
-    let reply = env::Client::new(address, SURVEY_WAIT, Some(token.clone())).post(SURVEY_PATH).await.map_err(
-        |error| match error {
-            // The request changes nothing, so an unknown outcome is just a broken connection.
-            ClientError::Unknown { address, error } => ClientError::Broken { address, error },
-            other => other,
-        },
-    )?;
+async fn ask(address: &str, access: &Access) -> Result<SurveyReply, ClientError> {
+    let client = env::Client::new(address, SURVEY_WAIT, access);
+    let reply = client.post(SURVEY_PATH).await.map_err(|error| match error {
+        // The request changes nothing, so an unknown outcome is just a broken connection.
+        ClientError::Unknown { address, error } => ClientError::Broken { address, error },
+        other => other,
+    })?;
     let parsed = serde_json::from_str::<SurveyReply>(&reply.body).map_err(|error| error.to_string());
     let checked = parsed.and_then(|reply| reply.survey.manifest.check().map(|()| reply));
     checked

@@ -57,7 +57,7 @@ async fn write_backup(
     let header = Header { started_ms, release: env!("CARGO_PKG_VERSION").into(), manifest, locations };
     let total = header.manifest.groups().count();
     progress.begin(total);
-    let mut fetcher = Fetcher::new(request.token, Writer::new(file, &header).map_err(unwritable)?, progress);
+    let mut fetcher = Fetcher::new(request.access, Writer::new(file, &header).map_err(unwritable)?, progress);
     fetcher.is_group_one_empty = header.manifest.classes[1..].iter().any(|class| class.prefix.is_empty());
     let (gaps, unavailable) = Default::default();
     let mut saver = Saver { cluster: &cluster, fetcher, gaps, unavailable };
@@ -237,7 +237,7 @@ impl<'c> Saver<'_, 'c> {
         let Saver { cluster, fetcher, gaps, .. } = self;
         let key = HashKey::derive(&ClusterId::parse(&cluster.manifest.cluster).unwrap_or_default().0);
         let mut merger =
-            Merger { token: fetcher.token, key, progress: fetcher.progress, states: SortedMap::new() };
+            Merger { access: fetcher.access, key, progress: fetcher.progress, states: SortedMap::new() };
         let (ids, mut failures) = (round.ids(), Vec::new());
         for position in round.shape.members {
             let failed = match cluster.nodes.iter().find(|node| node.id == *position) {

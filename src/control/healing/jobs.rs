@@ -131,7 +131,7 @@ pub(super) async fn finish_abandoned_resizes(host: Host) {
 }
 
 async fn submit(host: &Host, request: &Request, signer: Signer<'_>) -> Result<String, String> {
-    let token = host.token.clone().ok_or("the controller cannot read admin.token_file")?;
+    host.admin_access.token().ok_or("the controller cannot read admin.token_file")?;
     let lost = match request {
         // Treat the old node as lost unless it works again, in which case it can hand over its writes.
         // Without learners it always counts as lost, because the first approved step removes it.
@@ -145,7 +145,7 @@ async fn submit(host: &Host, request: &Request, signer: Signer<'_>) -> Result<St
         endpoints: &endpoints,
         signer,
         lost: lost.map(|it| it.admin),
-        ..Control::new(host.config(), token, WAIT)
+        ..Control::new(host.config(), host.admin_access.clone(), WAIT)
     };
     let outcome = control.submit(request, &Options { by_healing: true, ..Options::default() }).await;
     outcome.map(|outcome| outcome.summary).map_err(|stopped| stopped.failure.message)

@@ -39,8 +39,7 @@ use quorate_replica::status::Status;
 use quorate_replica::status::audit::event_to_json;
 use quorate_replica::sync::env::{self, Client};
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::{ClientError, Reply};
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::{Access, ClientError, Reply};
 use quorate_runtime::meter::{Metered, Report};
 use quorate_store::commands::system::audit::Event;
 use std::io;
@@ -53,7 +52,7 @@ struct Host {
     status: Arc<Status>,
     probe: Arc<dyn Probe>,
     access: GroupAccess,
-    token: Option<Token>,
+    admin_access: Access,
 }
 
 impl Host {
@@ -67,7 +66,7 @@ impl Host {
         Trail(&self.access)
     }
     fn client(&self, address: &str, wait: Duration) -> Client {
-        Client::new(address, wait, self.token.clone())
+        Client::new(address, wait, &self.admin_access)
     }
 
     /// Gives an audit event of this witness to the first data node that takes it.
@@ -76,7 +75,8 @@ impl Host {
         let path = format!("/audit/witness?id={}", self.config().member_id().get());
         let (body, wait) = (event_to_json(event).to_string(), Duration::from_secs(3));
         for member in now.members.iter().filter(|member| !now.witnesses.contains(member.id)) {
-            let reply = requests::post(&*self.probe, &self.token, member, &path, body.as_bytes(), wait).await;
+            let reply =
+                requests::post(&*self.probe, &self.admin_access, member, &path, body.as_bytes(), wait).await;
             if reply.is_ok_and(|reply| reply.status == 200) {
                 return true;
             }
@@ -92,16 +92,16 @@ impl Host {
         wait: Duration,
     ) -> SortedMap<NodeId, Result<Reply, ClientError>> {
         let post = |(member, body): (&'m Member, Vec<u8>)| async move {
-            (member.id, requests::post(&*self.probe, &self.token, member, path, &body, wait).await)
+            (member.id, requests::post(&*self.probe, &self.admin_access, member, path, &body, wait).await)
         };
         env::join_all(requests.map(post)).await.into_iter().collect()
     }
 }
 
 /// Runs healing in a node, and appends the node's events to the audit trail, until the future is dropped.
-pub async fn run(status: Arc<Status>, probe: Arc<dyn Probe>, token: Option<Token>) {
+pub async fn run(status: Arc<Status>, probe: Arc<dyn Probe>, admin_access: Access) {
     let access = probe.groups().expect("a node's probe reaches its groups").clone();
-    let host = Host { status, probe, access, token };
+    let host = Host { status, probe, access, admin_access };
     let control = or(controller::run(host.clone()), jobs::finish_abandoned_resizes(host.clone()));
     let hand_over = async |event: &Event| host.hand_over(event).await;
     or(spool::append_all(&host.status.audit, &host.access, hand_over), control).await;
@@ -111,14 +111,15 @@ pub async fn run(status: Arc<Status>, probe: Arc<dyn Probe>, token: Option<Token
 pub fn start(
     status: &Arc<Status>,
     probe: Arc<dyn Probe>,
-    token: Option<Token>,
+    admin_access: Access,
     log: &EventSink,
 ) -> io::Result<Sender<()>> {
     let ((running, stop), status) = (bounded(0), status.clone());
     let access = probe.groups().expect("a node's probe reaches its groups");
     let _ = status.audit.log.set(log.clone());
     webhook::start(&status, access.directory.config(), &stop)?;
-    let work = move || env::block_on(or(env::unblock(move || _ = stop.recv()), run(status, probe, token)));
+    let work =
+        move || env::block_on(or(env::unblock(move || _ = stop.recv()), run(status, probe, admin_access)));
     std::thread::Builder::new().name("healing".into()).spawn(work)?;
     Ok(running)
 }

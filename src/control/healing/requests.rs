@@ -12,21 +12,20 @@ use quorate_replica::observations::Topic;
 use quorate_replica::probe::Probe;
 use quorate_replica::replica::agent::Question;
 use quorate_replica::sync::env::{self, Client};
-use quorate_runtime::http::client::{ClientError, Reply, accept};
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::{Access, ClientError, Reply, accept};
 use std::io::ErrorKind;
 use std::time::Duration;
 
 pub async fn post(
     probe: &dyn Probe,
-    token: &Option<Token>,
+    admin_access: &Access,
     to: &Member,
     path: &str,
     body: &[u8],
     wait: Duration,
 ) -> Result<Reply, ClientError> {
     let Some(access) = probe.groups().filter(|access| access.directory.token_key().is_some()) else {
-        return Client::new(&to.admin, wait, token.clone()).post_body(path, body).await;
+        return Client::new(&to.admin, wait, admin_access).post_body(path, body).await;
     };
     let call =
         access.directory.detection().calls.post(to.id, path, body, |message| send(probe, to.id, message));

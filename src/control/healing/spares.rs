@@ -43,11 +43,11 @@ async fn register(control: &Control<'_>, new: &Joiner) -> Result<Vec<String>, Fa
     let (config, now) = (control.config()?, control.members().await?);
     let addresses = control.addresses().await?;
     if now.retired.contains(new.id.position()) {
-        let target = Target { addresses: &addresses, config: Some(config) };
+        let target = Target { addresses: &addresses, config: Some(config), access: &control.access };
         let catalog = Survey::take(&target, false, control.wait).await?.catalog;
         rules::check_position(new.id, &now, &catalog).map_err(|why| Failure::new(Kind::Usage, why))?;
     }
-    let answers = ask_all(&addresses, "/members", config).await;
+    let answers = ask_all(&addresses, "/members", config, &control.access).await;
     let is_signed = !has_learners(config) || answers.iter().any(|(_, it)| it["needs_signature"] == true);
     let mut notes = Vec::new();
     if is_signed {
@@ -68,7 +68,7 @@ async fn register(control: &Control<'_>, new: &Joiner) -> Result<Vec<String>, Fa
     let body = serde_json::to_vec(&Spare::new(new.id, &new.member)).expect("plain data");
     let mut failure = Failure::new(Kind::NoConnection, "no node of this cluster answers; is it running?");
     for (address, _) in &answers {
-        match Client::new(address, 2 * HTTP_TIMEOUT, Some(control.token.clone()))
+        match Client::new(address, 2 * HTTP_TIMEOUT, &control.access)
             .post_body("/healing/spares", &body)
             .await
         {
@@ -91,12 +91,13 @@ pub fn renew<'a>(control: &'a Control<'_>) -> Pending<'a, Vec<String>> {
 
 async fn try_renew(control: &Control<'_>) -> Result<Vec<String>, Failure> {
     let config = control.config()?;
-    let mut answers = ask_all(&control.addresses().await?, "/healing/approvals", config).await;
+    let mut answers =
+        ask_all(&control.addresses().await?, "/healing/approvals", config, &control.access).await;
     if answers.iter().all(|(_, answer)| answer["needed"].get(0).is_none()) {
         return Ok(Vec::new());
     }
     let now = control.members().await?;
-    answers = ask_all(&admins(&now).collect::<Vec<_>>(), "/healing/approvals", config).await;
+    answers = ask_all(&admins(&now).collect::<Vec<_>>(), "/healing/approvals", config, &control.access).await;
     // Any member can register a spare. So the operator's key signs only for a spare that enough members
     // report as approved before to include a correct member.
     let attested = |field: &str| {
@@ -150,8 +151,8 @@ async fn approve(
     let key =
         operator.key().ok_or_else(|| Failure::new(Kind::Usage, "an approval needs the operator's key"))?;
     let addresses: Vec<String> = admins(now).collect();
-    let Survey { catalog, cluster, .. } =
-        Survey::take(&Target { addresses: &addresses, config: Some(config) }, false, control.wait).await?;
+    let target = Target { addresses: &addresses, config: Some(config), access: &control.access };
+    let Survey { catalog, cluster, .. } = Survey::take(&target, false, control.wait).await?;
     let approver = Approver { config, catalog: &catalog, now, level: cluster.level, key };
     if let Some(why) = approver.obstacle() {
         return Ok(vec![unapproved(new, &why)]);
@@ -199,8 +200,7 @@ async fn store(
     member: &Member,
     parts: &[(NodeId, Presigned)],
 ) -> Result<(), ClientError> {
-    let (client, started) =
-        (Client::new(&member.admin, HTTP_TIMEOUT, Some(control.token.clone())), env::now());
+    let (client, started) = (Client::new(&member.admin, HTTP_TIMEOUT, &control.access), env::now());
     for (_, part) in parts.iter().rev().filter(|(holder, _)| *holder == member.id) {
         let body = serde_json::to_vec(part).expect("plain data");
         let post = async || client.post_body("/healing/presigned", &body).await;

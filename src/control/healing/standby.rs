@@ -13,6 +13,7 @@ use quorate_replica::identity::members::{self, plan};
 use quorate_replica::sync::env::{self, Client};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs;
+use quorate_runtime::http::client::Access;
 use serde_json::Value;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -52,7 +53,7 @@ impl<'a> Follower<'a> {
 
     /// Asks the members once for their epoch certificates. Returns true when the node has its charter file
     /// and can start.
-    pub async fn step(&mut self) -> io::Result<bool> {
+    pub async fn step(&mut self, access: &Access) -> io::Result<bool> {
         let charter = &self.config.node.charter_file;
         if fs::exists(charter) {
             return Ok(true);
@@ -60,7 +61,7 @@ impl<'a> Follower<'a> {
         let saved = members::beginning_of(self.config, &membership_path(charter)).ok();
         let stored = saved.as_ref().map_or(0, |saved| saved.latest().epoch);
         let newest = saved.as_ref().filter(|_| self.epoch() < stored).unwrap_or(&self.chain);
-        let shown = env::join_all(admins(newest.latest()).map(ask)).await;
+        let shown = env::join_all(admins(newest.latest()).map(|address| ask(address, access))).await;
         let certificates = shown.iter().flatten().flatten();
         // Prefer a chain that starts at the initial members, because the node can later use it as proof for
         // others.
@@ -84,8 +85,8 @@ impl<'a> Follower<'a> {
     }
 }
 
-async fn ask(address: String) -> Option<Vec<EpochCertificate>> {
-    let reply = Client::new(&address, ANSWER_WITHIN, None).get("/charters").await.ok()?;
+async fn ask(address: String, access: &Access) -> Option<Vec<EpochCertificate>> {
+    let reply = Client::reader(&address, ANSWER_WITHIN, access).get("/charters").await.ok()?;
     let answer: Value = serde_json::from_str(&reply.body).ok()?;
     answer["charters"]
         .as_array()?

@@ -14,8 +14,7 @@ use quorate_learn::adapt::policy::Trigger;
 use quorate_replica::identity::members;
 use quorate_replica::sync::env::{self, block_on};
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::ClientError;
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::{Access, ClientError};
 use serde_json::Value;
 use std::path::Path;
 use std::sync::Arc;
@@ -51,12 +50,12 @@ pub fn write_certificates(
 /// Commits the current members again, with the operator's signature.
 pub fn sign_present(
     (addresses, config): (&[String], Option<&Resolved>),
-    token: &Token,
+    access: &Access,
     key: &SigningKey,
     wait: Duration,
     progress: Progress,
 ) -> Result<(), Failure> {
-    block_on(Control { config, progress, ..Control::at(addresses, token.clone(), wait) }.countersign(key))
+    block_on(Control { config, progress, ..Control::at(addresses, access.clone(), wait) }.countersign(key))
 }
 
 impl catalog::Driver {
@@ -73,11 +72,11 @@ impl catalog::Driver {
 }
 
 impl Nodes {
-    pub fn find(config: &Resolved, seeds: &[String]) -> Nodes {
-        block_on(Nodes::discover(config, seeds, None))
+    pub fn find(config: &Resolved, seeds: &[String], access: &Access) -> Nodes {
+        block_on(Nodes::discover(config, seeds, None, access))
     }
-    pub fn signed_catalog(&self, config: &Resolved) -> Option<Catalog> {
-        block_on(self.fetch_signed_catalog(config))
+    pub fn signed_catalog(&self, config: &Resolved, access: &Access) -> Option<Catalog> {
+        block_on(self.fetch_signed_catalog(config, access))
     }
 }
 
@@ -102,11 +101,11 @@ pub fn poll(
     block_on(super::poll::poll(addresses, at_once, grace, ask, is_enough))
 }
 
-pub fn ask(address: &str, path: &str, config: &Resolved) -> Option<Value> {
-    block_on(nodes::ask(address, path, config))
+pub fn ask(address: &str, path: &str, config: &Resolved, access: &Access) -> Option<Value> {
+    block_on(nodes::ask(address, path, config, access))
 }
-pub fn ask_all(addresses: &[String], path: &str, config: &Resolved) -> Vec<(String, Value)> {
-    block_on(nodes::ask_all(addresses, path, config))
+pub fn ask_all(addresses: &[String], path: &str, config: &Resolved, access: &Access) -> Vec<(String, Value)> {
+    block_on(nodes::ask_all(addresses, path, config, access))
 }
 pub fn revoke(driver: &catalog::Driver, survey: &Survey) -> Result<Catalog, Failure> {
     block_on(super::permit::revoke(driver, survey))

@@ -19,8 +19,7 @@ use quorate_core::base::hex::from_hex;
 use quorate_core::base::{Arrange, NodeId, NodeSet, Stamp, lock};
 use quorate_core::crypto::SigningKey;
 use quorate_replica::sync::env::{self, Client};
-use quorate_runtime::http::client::ClientError;
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::{Access, ClientError};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -45,7 +44,7 @@ pub struct Driver {
     pub(super) nodes: NodeSet,
     /// The number of nodes that must give the same answer: f + 1 if nodes may be Byzantine, and otherwise 1.
     pub needed: usize,
-    pub(super) token: Token,
+    pub(super) access: Access,
     pub(super) operator: Option<Arc<dyn Operator>>,
     /// Whether the catalog needed signatures when the command began.
     pub(super) was_signed: bool,
@@ -59,7 +58,7 @@ impl Driver {
     /// `operator` signs the versions that need it.
     pub fn new(
         survey: &Survey,
-        token: Token,
+        access: Access,
         operator: Option<SigningKey>,
         wait: Duration,
         progress: Progress,
@@ -71,7 +70,7 @@ impl Driver {
             addresses,
             nodes,
             needed,
-            token,
+            access,
             operator,
             was_signed,
             wait,
@@ -164,7 +163,7 @@ impl Driver {
         };
         // This command need not reach every admin endpoint, because a node with peer connections learns the
         // catalog from its peers.
-        let ask = |address| get(address, "/statusz", LINKS_WITHIN);
+        let ask = |address| get(address, "/statusz", LINKS_WITHIN, &self.access);
         let statuses = poll(&self.addresses, usize::MAX, Duration::ZERO, ask, |_| false).await.values;
         let side = |(_, status): &(String, Value)| -> NodeSet {
             let peers = status["peers"].as_array().into_iter().flatten().filter(|peer| peer["up"] == true);
@@ -320,7 +319,7 @@ impl Driver {
         body: &[u8],
         wait: Duration,
     ) -> Result<Value, ClientError> {
-        object(address, &Client::new(address, wait, Some(self.token.clone())).post_body(path, body).await?)
+        object(address, &Client::new(address, wait, &self.access).post_body(path, body).await?)
     }
 
     pub(super) fn progress(&self, line: &str) {

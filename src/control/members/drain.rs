@@ -5,7 +5,7 @@ use super::remote::Remote;
 use super::{Control, Failure, Kind, Options, Outcome, PAUSE, Plan, Request, Step, Stopped};
 use quorate_core::wire::members::MemberId;
 use quorate_replica::sync::env::{self, Client};
-use quorate_runtime::http::client::HTTP_TIMEOUT;
+use quorate_runtime::http::client::{Access, HTTP_TIMEOUT};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -21,13 +21,13 @@ impl Control<'_> {
         options: &Options,
     ) -> Result<Outcome, Stopped> {
         let addresses = self.addresses().await?;
-        let (node, address) = match (find(id.map(MemberId::get), &addresses).await, id) {
+        let (node, address) = match (find(id.map(MemberId::get), &addresses, &self.access).await, id) {
             (Err(silent), Some(id)) if undo && !options.dry_run => {
                 return self.undo_while_down(id.get(), &addresses).await.ok_or(silent.into());
             }
             (found, _) => found?,
         };
-        let client = Client::new(&address, HTTP_TIMEOUT, Some(self.token.clone()));
+        let client = Client::new(&address, HTTP_TIMEOUT, &self.access);
         let kept = without_successor(&client).await;
         let led = client.status().await.map_err(Failure::from)?.groups.led.saturating_sub(kept);
         let mut plan = Plan::default();
@@ -64,7 +64,7 @@ impl Control<'_> {
     async fn undo_while_down(&self, node: u32, addresses: &[String]) -> Option<Outcome> {
         let path = format!("/healing/drained?id={node}&undo");
         for address in addresses {
-            if Client::new(address, HTTP_TIMEOUT, Some(self.token.clone())).post(&path).await.is_ok() {
+            if Client::new(address, HTTP_TIMEOUT, &self.access).post(&path).await.is_ok() {
                 let plan = Plan { steps: vec![Step::Drain { node, led: 0, undo: true }], ..Plan::default() };
                 let summary = format!("node {node} is down and no longer drained, so a spare may replace it");
                 return Some(Outcome { plan, summary, ..Outcome::default() });
@@ -110,14 +110,14 @@ async fn without_successor(client: &Client) -> u64 {
 }
 
 /// The node's id and admin address.
-async fn find(id: Option<u32>, addresses: &[String]) -> Result<(u32, String), Failure> {
+async fn find(id: Option<u32>, addresses: &[String], access: &Access) -> Result<(u32, String), Failure> {
     let id = match (id, addresses) {
-        (None, [only]) => return Ok((id_at(only).await?, only.clone())),
+        (None, [only]) => return Ok((id_at(only, access).await?, only.clone())),
         (None, _) => return Err(Failure::usage("name the node to drain with --id N")),
         (Some(id), _) => id,
     };
     for address in addresses {
-        if id_at(address).await.is_ok_and(|found| found == id) {
+        if id_at(address, access).await.is_ok_and(|found| found == id) {
             return Ok((id, address.clone()));
         }
     }
@@ -128,8 +128,8 @@ async fn find(id: Option<u32>, addresses: &[String]) -> Result<(u32, String), Fa
     Err(Failure::new(Kind::NoConnection, message))
 }
 
-async fn id_at(address: &str) -> Result<u32, Failure> {
-    let reply = Client::new(address, HTTP_TIMEOUT, None).get("/members").await?;
+async fn id_at(address: &str, access: &Access) -> Result<u32, Failure> {
+    let reply = Client::reader(address, HTTP_TIMEOUT, access).get("/members").await?;
     let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
     Ok(answer["id"].as_u64().or(answer["node"].as_u64()).unwrap_or_default() as u32)
 }

@@ -231,7 +231,7 @@ impl<'a> Executor<'a> {
         // Also send the membership, because a spare may have missed many key rotations while it waited. A
         // node that is not running gets the members from its charter file.
         if 0 < self.view.membership.epoch {
-            let _ = rekey::hand_over(&new.member.admin, &self.view.membership, &self.control.token).await;
+            let _ = rekey::hand_over(&new.member.admin, &self.view.membership, &self.control.access).await;
         }
         Ok(())
     }
@@ -279,7 +279,9 @@ impl<'a> Executor<'a> {
         let Ok(member) = rekey::member(id, &self.view.membership) else { return Ok(()) };
         let (client, mut asked, started) = (self.client(&member.admin), None, env::now());
         let mut has_left = !self.remote.rules.protocol.has_learners();
-        while let Some(status) = nodes::ask(&member.admin, "/statusz", self.remote.config).await {
+        while let Some(status) =
+            nodes::ask(&member.admin, "/statusz", self.remote.config, &self.control.access).await
+        {
             match queued_writes(&status) {
                 count if 0 < count && !accepts_loss && self.control.wait <= env::since(started) => {
                     let message = format!(
@@ -315,7 +317,7 @@ impl<'a> Executor<'a> {
 
     /// Returns a driver for the current members, with the members that are most likely to answer first.
     fn driver(&self) -> Driver {
-        let (now, Control { token, wait, progress, .. }) = (&self.view.membership, self.control);
+        let (now, Control { access, wait, progress, .. }) = (&self.view.membership, self.control);
         let serving = now.voters().without(now.witnesses).and(self.observed.up());
         let mut members: Vec<_> = now.members.iter().collect();
         members.arrange_by_key(|member| !serving.contains(member.id));
@@ -330,12 +332,12 @@ impl<'a> Executor<'a> {
             }
         }
         let needed = if self.operator.is_some() { (now.members.len() - 1) / 3 + 1 } else { 1 };
-        let (token, operator) = (token.clone(), self.operator.clone());
+        let (access, operator) = (access.clone(), self.operator.clone());
         Driver {
             addresses,
             nodes: now.nodes(),
             needed,
-            token,
+            access,
             was_signed: operator.is_some(),
             operator,
             wait: *wait,
@@ -345,7 +347,7 @@ impl<'a> Executor<'a> {
     }
 
     fn client(&self, address: &str) -> Client {
-        Client::new(address, HTTP_TIMEOUT, Some(self.control.token.clone()))
+        Client::new(address, HTTP_TIMEOUT, &self.control.access)
     }
 }
 

@@ -8,6 +8,7 @@ use quorate_catalog::Class;
 use quorate_catalog::resize::Size;
 use quorate_core::machine::quota::Eviction;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::Access;
 
 /// Returns the bytes that each new partition may hold, or 0 without a quota.
 fn share_of_quota(observed: &Observed, config: &Resolved, class: &Class, size: Size) -> u64 {
@@ -38,6 +39,7 @@ pub(super) async fn fullest_partition(
     name: &str,
     partitions: Option<u32>,
     replicas: Option<u8>,
+    access: &Access,
 ) -> Option<[u64; 2]> {
     let catalog = &observed.catalog;
     let class = catalog.named(name).filter(|_| observed.has_catalog() && catalog.resize().is_none())?;
@@ -54,7 +56,7 @@ pub(super) async fn fullest_partition(
         let (mut sources, mut from) = (up.iter().peekable(), Some(0));
         while let Some(bucket) = from {
             let path = format!("/catalog/sizes?group={group}&partitions={partitions}&from={bucket}");
-            let Some(answer) = ask(sources.peek()?, &path, config).await else {
+            let Some(answer) = ask(sources.peek()?, &path, config, access).await else {
                 sources.next();
                 continue;
             };

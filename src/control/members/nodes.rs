@@ -15,6 +15,7 @@ use quorate_core::wire::members::Membership;
 use quorate_replica::identity::members::{self, stored};
 use quorate_replica::sync::env::{self, Client};
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::Access;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -42,7 +43,12 @@ pub struct Nodes {
 impl Nodes {
     /// Asks `seeds`, the members in the files of the node that `config` describes, and the members that they report.
     /// It never asks the admin address `lost`.
-    pub(crate) async fn discover(config: &Resolved, seeds: &[String], lost: Option<String>) -> Nodes {
+    pub(crate) async fn discover(
+        config: &Resolved,
+        seeds: &[String],
+        lost: Option<String>,
+        access: &Access,
+    ) -> Nodes {
         let certificate = members::certificates(config).ok().and_then(|mut certificates| certificates.pop());
         let known = certificate
             .map(|certificate| certificate.membership)
@@ -68,7 +74,7 @@ impl Nodes {
             if next.is_empty() {
                 return nodes;
             }
-            nodes.answers.extend(ask_all(&next, "/members", config).await);
+            nodes.answers.extend(ask_all(&next, "/members", config, access).await);
             asked.append(&mut next);
             nodes.choose(config);
         }
@@ -120,11 +126,12 @@ impl Nodes {
     }
 
     /// The newest catalog that the operator has signed, if any.
-    pub(crate) async fn fetch_signed_catalog(&self, config: &Resolved) -> Option<Catalog> {
+    pub(crate) async fn fetch_signed_catalog(&self, config: &Resolved, access: &Access) -> Option<Catalog> {
         let operator = self.rules.operator.filter(|_| self.needs_signature)?;
         let addresses: Vec<String> = self.answers.iter().map(|(address, _)| address.clone()).collect();
         let decode = |(_, answer): (String, Value)| Catalog::decode(&from_hex(answer["catalog"].as_str()?)?);
-        let catalogs = ask_all(&addresses, "/members?catalog", config).await.into_iter().filter_map(decode);
+        let catalogs =
+            ask_all(&addresses, "/members?catalog", config, access).await.into_iter().filter_map(decode);
         let is_valid =
             |catalog: &Catalog| catalog.cluster == config.cluster.id && catalog.is_signed_by(operator);
         catalogs.filter(is_valid).max_by_key(|catalog| catalog.version)
@@ -144,20 +151,25 @@ pub(super) fn membership_in(answer: &Value, config: &Resolved) -> Option<Members
 }
 
 /// The answer of one node, if it belongs to this cluster.
-pub(crate) async fn ask(address: &str, path: &str, config: &Resolved) -> Option<Value> {
-    let reply = Client::new(address, ANSWER_WITHIN, None).get(path).await.ok()?;
+pub(crate) async fn ask(address: &str, path: &str, config: &Resolved, access: &Access) -> Option<Value> {
+    let reply = Client::reader(address, ANSWER_WITHIN, access).get(path).await.ok()?;
     let answer: Value = serde_json::from_str(&reply.body).ok()?;
     (answer["cluster"] == config.cluster.id.to_string()).then_some(answer)
 }
 
 /// The region of a node; `None` if it has none or does not answer.
-pub(crate) async fn region(address: &str, config: &Resolved) -> Option<String> {
+pub(crate) async fn region(address: &str, config: &Resolved, access: &Access) -> Option<String> {
     config.region()?;
-    region_name(ask(address, "/statusz", config).await?["region"].as_str()?).ok()
+    region_name(ask(address, "/statusz", config, access).await?["region"].as_str()?).ok()
 }
 
 /// Asks all nodes at once, so that dead hosts cost one timeout together.
-pub(crate) async fn ask_all(addresses: &[String], path: &str, config: &Resolved) -> Vec<(String, Value)> {
-    let answers = env::join_all(addresses.iter().map(|address| ask(address, path, config))).await;
+pub(crate) async fn ask_all(
+    addresses: &[String],
+    path: &str,
+    config: &Resolved,
+    access: &Access,
+) -> Vec<(String, Value)> {
+    let answers = env::join_all(addresses.iter().map(|address| ask(address, path, config, access))).await;
     addresses.iter().zip(answers).filter_map(|(address, answer)| Some((address.clone(), answer?))).collect()
 }

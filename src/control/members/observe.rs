@@ -15,6 +15,7 @@ use quorate_core::wire::members::{Member, Membership};
 use quorate_replica::groups::capacity::Capacity;
 use quorate_replica::sync::env::{self, Client};
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::Access;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -27,15 +28,24 @@ fn capacity(status: &Value) -> Option<Capacity> {
 
 /// Adds the region and the capacity of a new node. With `may_start`, it first waits briefly for the node to
 /// answer, and records whether it runs.
-async fn observe_joiner(observed: &mut Observed, joiner: &Member, may_start: bool, config: &Resolved) {
+async fn observe_joiner(
+    observed: &mut Observed,
+    joiner: &Member,
+    may_start: bool,
+    config: &Resolved,
+    access: &Access,
+) {
     let started = env::now();
-    while may_start && observed.joiner_runs && nodes::ask(&joiner.admin, "/members", config).await.is_none() {
+    while may_start
+        && observed.joiner_runs
+        && nodes::ask(&joiner.admin, "/members", config, access).await.is_none()
+    {
         observed.joiner_runs = env::since(started) < STARTS_WITHIN;
         env::sleep(PAUSE).await;
     }
-    observed.region = nodes::region(&joiner.admin, config).await;
+    observed.region = nodes::region(&joiner.admin, config, access).await;
     if observed.joiner_runs && !observed.capacity.contains_key(&joiner.id) {
-        let status = nodes::ask(&joiner.admin, "/statusz", config).await;
+        let status = nodes::ask(&joiner.admin, "/statusz", config, access).await;
         observed.capacity.extend(status.as_ref().and_then(capacity).map(|it| (joiner.id, it)));
     }
 }
@@ -55,7 +65,7 @@ impl Control<'_> {
         let mut addresses = self.askable(admins(nodes).chain(self.endpoints.iter().cloned()));
         addresses.arrange();
         addresses.dedup();
-        let statuses = by_node(nodes, ask_all(&addresses, "/statusz", config).await);
+        let statuses = by_node(nodes, ask_all(&addresses, "/statusz", config, &self.access).await);
         let is_lost = |node: &NodeId| {
             nodes.members.iter().any(|it| it.id == *node && self.lost.as_ref() == Some(&it.admin))
         };
@@ -79,7 +89,8 @@ impl Control<'_> {
         for class in observed.catalog.active().filter(|class| class.protocol.capabilities().is_eventual()) {
             let away = observed.catalog.placement(class).positions().without(observed.up());
             if !away.is_empty() {
-                observed.sole_holders.insert(class.name.clone(), sole_holders(class, &up, away).await);
+                let holders = sole_holders(class, &up, away, &self.access).await;
+                observed.sole_holders.insert(class.name.clone(), holders);
             }
         }
         let joiner = match request {
@@ -96,14 +107,14 @@ impl Control<'_> {
             statuses.iter().filter_map(|(node, (_, it))| Some((*node, capacity(it)?))).collect();
         if let Request::Resize { name, partitions, replicas, .. } = request {
             observed.fullest_partition =
-                fullest_partition(&observed, (&up, config), name, *partitions, *replicas).await;
+                fullest_partition(&observed, (&up, config), name, *partitions, *replicas, &self.access).await;
         }
         if let Request::Restore(backup) = request {
             observed.fullest_partition = super::fit::fullest_restored(&observed, config, backup);
         }
         if let Some(joiner) = joiner {
             let may_start = remote.rules.protocol.has_learners() && matches!(request, Request::Add(..));
-            observe_joiner(&mut observed, joiner, may_start, config).await;
+            observe_joiner(&mut observed, joiner, may_start, config, &self.access).await;
         }
         Ok((observed, view))
     }
@@ -121,11 +132,12 @@ impl Control<'_> {
         let listed = self.askable(admins(nodes));
         let has_quorum = remote.rules.quorum(nodes) <= up.len();
         let target = Target {
+            access: &self.access,
             addresses: if has_quorum || listed.is_empty() { up } else { &listed },
             config: Some(config),
         };
         if !has_learners {
-            let answers = ask_all(up, "/members", config).await;
+            let answers = ask_all(up, "/members", config, &self.access).await;
             let count =
                 |has: fn(&Value) -> bool| answers.iter().filter(|(_, it)| has(&it["one_group"])).count();
             let (faulty, has_one_group) = (usize::from(nodes.faulty), count(|it| *it == false) == 0);
@@ -192,9 +204,9 @@ fn linked(observed: &Observed, statuses: &SortedMap<NodeId, (String, Value)>) ->
 
 /// Returns the nodes in `away` that hold the only copy of a write: in some group of the eventual class, every
 /// replica at `addresses` lacks writes of that node.
-async fn sole_holders(class: &Class, addresses: &[String], away: NodeSet) -> NodeSet {
+async fn sole_holders(class: &Class, addresses: &[String], away: NodeSet, access: &Access) -> NodeSet {
     let path = &format!("/groups?group={}", class.name);
-    let ask = |address| async move { Client::new(address, ANSWER_WITHIN, None).get(path).await.ok() };
+    let ask = |address| async move { Client::reader(address, ANSWER_WITHIN, access).get(path).await.ok() };
     let mut by_group: SortedMap<Option<u64>, NodeSet> = SortedMap::new();
     for reply in env::join_all(addresses.iter().map(String::as_str).map(ask)).await.into_iter().flatten() {
         let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();

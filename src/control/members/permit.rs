@@ -17,6 +17,7 @@ use quorate_core::base::NodeSet;
 use quorate_learn::adapt::policy::Trigger;
 use quorate_replica::groups::permit::Permit;
 use quorate_replica::sync::env::{Client, random_bytes};
+use quorate_runtime::http::client::Access;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -81,7 +82,7 @@ pub(crate) async fn permit(
     name: &str,
     switches: &[(ProtocolKind, Trigger)],
 ) -> Result<(), Failure> {
-    let addresses = identify(survey, driver.wait).await?;
+    let addresses = identify(survey, driver.wait, &driver.access).await?;
     let mut catalog = revoke(driver, survey).await?;
     if survey.nodes.version < catalog.nodes_changed {
         return Err(ChangeError::NodesChanged.into());
@@ -109,15 +110,15 @@ pub(crate) async fn permit(
     // begin but not end.
     for (holder, part) in parts.iter().rev() {
         let address = addresses.get(holder).ok_or(ChangeError::NodesChanged)?;
-        let client = Client::new(address, driver.wait, Some(driver.token.clone()));
+        let client = Client::new(address, driver.wait, &driver.access);
         client.post_body("/adapt/permit", &serde_json::to_vec(part).expect("plain data")).await?;
     }
     Ok(())
 }
 
 /// The admin address of each node. A faulty node could pose as one that is down and get its share, so all must answer.
-async fn identify(survey: &Survey, wait: Duration) -> Result<BTreeMap<u8, String>, Failure> {
-    let ask = |address| get(address, "/catalog", wait);
+async fn identify(survey: &Survey, wait: Duration, access: &Access) -> Result<BTreeMap<u8, String>, Failure> {
+    let ask = |address| get(address, "/catalog", wait, access);
     let answers = poll(&survey.addresses, usize::MAX, Duration::ZERO, ask, |_| false).await;
     let named = answers
         .values

@@ -2,7 +2,7 @@
 
 use super::{Failure, Kind};
 use quorate_replica::sync::env;
-use quorate_runtime::http::client::{ClientError, Reply};
+use quorate_runtime::http::client::{Access, ClientError, Reply};
 use serde_json::Value;
 use std::future::poll_fn;
 use std::task::Poll;
@@ -71,8 +71,13 @@ pub(crate) async fn poll<'a, F: Future<Output = Result<Value, ClientError>>>(
 }
 
 /// The JSON object with which a node answers `GET path`.
-pub(super) async fn get(address: &str, path: &str, wait: Duration) -> Result<Value, ClientError> {
-    object(address, &env::Client::new(address, wait, None).get(path).await?)
+pub(super) async fn get(
+    address: &str,
+    path: &str,
+    wait: Duration,
+    access: &Access,
+) -> Result<Value, ClientError> {
+    object(address, &env::Client::reader(address, wait, access).get(path).await?)
 }
 
 /// The JSON object in a reply.

@@ -14,7 +14,7 @@ use quorate_core::wire::members::{ADDRESS_BYTES_MAX, Member, MemberId, Membershi
 use quorate_replica::identity::members::{configured, has_learners, plan};
 use quorate_replica::sync::env::{self, Client};
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::client::{Access, ClientError};
 use serde_json::json;
 use std::time::Duration;
 
@@ -85,9 +85,9 @@ pub(super) fn checked(now: &Membership, moved: &[Location]) -> Result<Membership
 impl Control<'_> {
     pub(super) async fn readdress(&self, moved: &[Location], options: &Options) -> Result<Outcome, Stopped> {
         let config = self.config()?;
-        let confirmations = moved
-            .iter()
-            .map(|node| with_retries(self.wait.min(STARTS_WITHIN), move || confirm(config, node)));
+        let confirmations = moved.iter().map(|node| {
+            with_retries(self.wait.min(STARTS_WITHIN), move || confirm(config, node, &self.access))
+        });
         env::join_all(confirmations).await.into_iter().collect::<Result<(), _>>()?;
         let (endpoints, edit) =
             (self.present_endpoints(config, moved).await, Edit::Readdress(moved.to_vec()));
@@ -123,8 +123,8 @@ impl Control<'_> {
         let mut endpoints: Vec<String> = moved.iter().map(|it| it.admin.clone()).collect();
         let seeds = [&endpoints[..], self.endpoints].concat();
         let listed = match has_learners(config) {
-            true => Nodes::discover(config, &seeds, None).await.membership,
-            false => signed::chain(config, &seeds).await.latest().clone(),
+            true => Nodes::discover(config, &seeds, None, &self.access).await.membership,
+            false => signed::chain(config, &seeds, &self.access).await.latest().clone(),
         };
         endpoints.extend(admins(&relocated(&listed, moved)));
         endpoints.arrange();
@@ -136,10 +136,8 @@ impl Control<'_> {
     async fn announce_moves(&self, endpoints: &[String], moved: &[Location]) -> Result<Vec<String>, Failure> {
         (self.progress)(&format!("telling every node where to find {}", names(moved)));
         let body = json!(moved.iter().map(|it| (it.id.get(), &it.peer)).collect::<Vec<_>>()).to_string();
-        let clients: Vec<_> = endpoints
-            .iter()
-            .map(|address| Client::new(address, ANSWER_WITHIN, Some(self.token.clone())))
-            .collect();
+        let clients: Vec<_> =
+            endpoints.iter().map(|address| Client::new(address, ANSWER_WITHIN, &self.access)).collect();
         let replies =
             env::join_all(clients.iter().map(|client| client.post_body(PATH, body.as_bytes()))).await;
         let mut errors: Vec<ClientError> = replies.into_iter().filter_map(Result::err).collect();
@@ -156,13 +154,17 @@ impl Control<'_> {
 }
 
 /// Fails unless the node runs with these addresses.
-async fn confirm(config: &Resolved, Location { id, peer, client, admin }: &Location) -> Result<(), Failure> {
+async fn confirm(
+    config: &Resolved,
+    Location { id, peer, client, admin }: &Location,
+    access: &Access,
+) -> Result<(), Failure> {
     if admin.is_empty() {
         return Err(Failure::usage(format!(
             "node {id} has no admin address; set `admin` in its own entry, and restart it"
         )));
     }
-    let answer = get(admin, PATH, ANSWER_WITHIN).await.map_err(|error| {
+    let answer = get(admin, PATH, ANSWER_WITHIN, access).await.map_err(|error| {
         let cure = match error {
             ClientError::Refused { status: 404, .. } => "upgrade it first",
             _ if config.tls.is_some() => "start it there first, on another host after `quorate tls renew`",

@@ -13,8 +13,7 @@ use quorate_replica::identity::members::has_learners;
 use quorate_replica::identity::members::plan;
 use quorate_replica::sync::env::{self, Client};
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::{Access, ClientError, HTTP_TIMEOUT};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -33,8 +32,12 @@ pub fn member(id: MemberId, now: &Membership) -> Result<&Member, Failure> {
 
 /// Asks a node for its next keys, and returns the member with these keys. The node returns the same keys
 /// until they are in force.
-pub(crate) async fn with_next_keys(id: MemberId, member: &Member, token: &Token) -> Result<Member, Failure> {
-    let client = Client::new(&member.admin, HTTP_TIMEOUT, Some(token.clone()));
+pub(crate) async fn with_next_keys(
+    id: MemberId,
+    member: &Member,
+    access: &Access,
+) -> Result<Member, Failure> {
+    let client = Client::new(&member.admin, HTTP_TIMEOUT, access);
     let ask = async || {
         let body = client.post("/keys/next").await?.body;
         let answer: Value = serde_json::from_str(&body).unwrap_or_default();
@@ -61,9 +64,9 @@ pub(crate) async fn with_next_keys(id: MemberId, member: &Member, token: &Token)
 pub(super) async fn hand_over(
     address: &str,
     membership: &Membership,
-    token: &Token,
+    access: &Access,
 ) -> Result<(), ClientError> {
-    let client = Client::new(address, nodes::ANSWER_WITHIN, Some(token.clone()));
+    let client = Client::new(address, nodes::ANSWER_WITHIN, access);
     client.post_body("/members?notice", &Notice::encode(membership)).await.map(drop)
 }
 
@@ -72,14 +75,14 @@ pub(super) async fn hand_over(
 pub async fn await_members(
     now: &Membership,
     config: &Resolved,
-    token: &Token,
+    access: &Access,
     wait: Duration,
 ) -> Vec<MemberId> {
     let (mut asked, mut current, started): (Vec<String>, Vec<String>, _) =
         (nodes::admins(now).collect(), Vec::new(), env::now());
     let mut is_late = false;
     while !asked.is_empty() {
-        let answers = ask_all(&std::mem::take(&mut asked), "/members?stored", config).await;
+        let answers = ask_all(&std::mem::take(&mut asked), "/members?stored", config, access).await;
         for (address, answer) in answers {
             let epoch = answer["stored_epoch"].as_u64().or(answer["epoch"].as_u64());
             if Some(now.epoch) <= epoch {
@@ -87,7 +90,7 @@ pub async fn await_members(
             } else if env::since(started) < wait {
                 if is_late && has_learners(config) && answer["epoch"].as_u64() < Some(now.epoch) {
                     // Ignore the result, because the next round shows whether the node has the membership.
-                    let _ = hand_over(&address, now, token).await;
+                    let _ = hand_over(&address, now, access).await;
                 }
                 asked.push(address);
             }
@@ -100,10 +103,11 @@ pub async fn await_members(
 }
 
 /// Waits briefly for a node to reconnect with its new keys, so that two nodes are never disconnected at once.
-pub async fn await_links(member: &Member, config: &Resolved) {
+pub async fn await_links(member: &Member, config: &Resolved, access: &Access) {
     let is_down = |peer: &Value| peer["up"] == false;
     let has_link_down =
         |status: Value| status["peers"].as_array().is_some_and(|peers| peers.iter().any(is_down));
-    let is_linked = async || !nodes::ask(&member.admin, "/statusz", config).await.is_some_and(has_link_down);
+    let is_linked =
+        async || !nodes::ask(&member.admin, "/statusz", config, access).await.is_some_and(has_link_down);
     env::wait_until(RELINK_WITHIN, PAUSE, is_linked).await;
 }

@@ -41,9 +41,10 @@ struct Known {
 
 impl<'a> Remote<'a> {
     pub async fn connect(control: &'a Control<'a>) -> Result<Remote<'a>, Failure> {
+        let access = &control.access;
         let (config, mut addresses) = (control.config()?, control.askable(control.endpoints.iter().cloned()));
         let (rules, needs_signature, membership) = if config.group.protocol.capabilities().has_learners() {
-            let nodes = Nodes::discover(config, &addresses, control.lost.clone()).await;
+            let nodes = Nodes::discover(config, &addresses, control.lost.clone(), access).await;
             nodes.check_answered()?;
             addresses = nodes.answers.into_iter().map(|(address, _)| address).collect();
             (nodes.rules, nodes.needs_signature, nodes.membership)
@@ -53,10 +54,14 @@ impl<'a> Remote<'a> {
                 let named = config.cluster.members.iter().chain(&config.cluster.joined);
                 let named = control.askable(named.filter_map(|member| member.admin.clone()));
                 addresses = control.askable(admins(
-                    signed::chain_without(config, &named, control.lost.as_slice()).await.latest(),
+                    signed::chain_without(config, &named, control.lost.as_slice(), access).await.latest(),
                 ));
             }
-            (Rules::of(config), true, VerifiedMembership::ask(&addresses, config, lost).await?.membership)
+            (
+                Rules::of(config),
+                true,
+                VerifiedMembership::ask(&addresses, config, lost, access).await?.membership,
+            )
         };
         let follows_members = addresses.iter().all(|address| admins(&membership).any(|it| it == *address));
         let known = RefCell::new(Known { addresses, leader: None, membership });
@@ -79,7 +84,8 @@ impl<'a> Remote<'a> {
     /// The state of a Byzantine-tolerant group 1, as more than f members report it.
     async fn view_of_members(&self) -> Result<View, Pending> {
         let addresses = self.known.borrow().addresses.clone();
-        let verified = VerifiedMembership::ask(&addresses, self.config, self.control.lost.as_deref()).await;
+        let Control { lost, access, .. } = self.control;
+        let verified = VerifiedMembership::ask(&addresses, self.config, lost.as_deref(), access).await;
         let VerifiedMembership { membership, certificates, answering, is_settled } =
             verified.map_err(|failure| Pending::Waiting(failure.message))?;
         let mut known = self.known.borrow_mut();
@@ -144,7 +150,9 @@ impl<'a> Remote<'a> {
             let others = || self.control.askable(admins(&newest).filter(|it| !addresses.contains(it)));
             let asked = asked.unwrap_or_else(others);
             let mut leaders = Vec::new();
-            for (address, answer) in ask_all(&asked, "/members/progress", self.config).await {
+            for (address, answer) in
+                ask_all(&asked, "/members/progress", self.config, &self.control.access).await
+            {
                 let Some(membership) = membership_in(&answer, self.config) else { continue };
                 if newest.epoch < membership.epoch
                     && (!self.needs_signature || self.rules.is_approved(&membership))
@@ -165,7 +173,7 @@ impl<'a> Remote<'a> {
     }
 
     async fn post(&self, address: &str, path: &str, body: &[u8]) -> Result<Reply, ClientError> {
-        Client::new(address, HTTP_TIMEOUT, Some(self.control.token.clone())).post_body(path, body).await
+        Client::new(address, HTTP_TIMEOUT, &self.control.access).post_body(path, body).await
     }
 
     async fn submit_to_leader(&self, request: &[u8], is_dry_run: bool) -> Result<(), Pending> {

@@ -89,7 +89,7 @@ fn earliest_time(relays: &[Relay]) -> Stamp {
 impl Control<'_> {
     /// Checks that the token and the signer allow a restore, which is quicker than reading a backup. Returns the cluster's time.
     pub async fn check_may_restore(&self, catalog: &Catalog) -> Result<Stamp, Failure> {
-        let client = |address: &String| Client::new(address, ANSWER_WITHIN, Some(self.token.clone()));
+        let client = |address: &String| Client::new(address, ANSWER_WITHIN, &self.access);
         let relays = Relay::find(self.addresses().await?.iter().map(client)).await?;
         if catalog.needs_signature(catalog) {
             self.operator().await?;
@@ -278,7 +278,7 @@ struct Upload<'a> {
 
 impl<'a> Upload<'a> {
     async fn begin(driver: &'a Driver, new: &Class, up: NodeSet) -> Result<Upload<'a>, Failure> {
-        let client = |address: &String| Client::new(address, ANSWER_WITHIN, Some(driver.token.clone()));
+        let client = |address: &String| Client::new(address, ANSWER_WITHIN, &driver.access);
         let mut relays = Relay::find(driver.addresses.iter().map(client)).await?;
         let (members, is_eventual) = (new.members.and(up), new.protocol.capabilities().is_eventual());
         let (mut first, others): (Vec<_>, _) =

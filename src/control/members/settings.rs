@@ -189,7 +189,7 @@ pub(super) async fn await_quota(
             (first..).take(page).take_while(|id| Some(&needed) <= replicas.get(id)).count()
         };
         let path = format!("/groups?group={name}&after={}&limit={page}", first - 1);
-        let ask = |address| get(address, &path, ANSWER_WITHIN);
+        let ask = |address| get(address, &path, ANSWER_WITHIN, &driver.access);
         let more =
             count(&poll(&driver.addresses, usize::MAX, Duration::ZERO, ask, |it| count(it) == page).await);
         if 0 < more {

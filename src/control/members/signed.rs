@@ -17,7 +17,7 @@ use quorate_core::wire::members::Membership;
 use quorate_replica::identity::members::{genesis, initial_chain};
 use quorate_replica::sync::env;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
+use quorate_runtime::http::client::{Access, ClientError, HTTP_TIMEOUT};
 use serde_json::Value;
 
 /// The most addresses that one search asks: more than any two memberships have.
@@ -25,8 +25,8 @@ const ASKED_MAX: usize = 2 * NODES_MAX;
 
 /// Fetches epoch certificates from `nodes`, and from the members that the certificates name. Returns the
 /// verified chain.
-pub async fn chain(config: &Resolved, nodes: &[String]) -> CertificateChain {
-    chain_without(config, nodes, &[]).await
+pub async fn chain(config: &Resolved, nodes: &[String], access: &Access) -> CertificateChain {
+    chain_without(config, nodes, &[], access).await
 }
 
 /// Like `chain`, but does not ask the addresses in `skipped`.
@@ -34,16 +34,14 @@ pub(super) async fn chain_without(
     config: &Resolved,
     nodes: &[String],
     skipped: &[String],
+    access: &Access,
 ) -> CertificateChain {
     let (mut chain, mut certificates, mut asked, mut next) =
         (initial_chain(config), Vec::new(), skipped.to_vec(), nodes.to_vec());
     next.retain(|address| !skipped.contains(address));
     while !next.is_empty() {
-        for answer in env::join_all(next.iter().map(|address| get(address, "/charters", HTTP_TIMEOUT)))
-            .await
-            .into_iter()
-            .flatten()
-        {
+        let requests = next.iter().map(|address| get(address, "/charters", HTTP_TIMEOUT, access));
+        for answer in env::join_all(requests).await.into_iter().flatten() {
             let shown = answer["charters"].as_array().into_iter().flatten();
             certificates.extend(shown.filter_map(|one| EpochCertificate::decode(&from_hex(one.as_str()?)?)));
         }
@@ -76,10 +74,12 @@ impl VerifiedMembership {
         addresses: &[String],
         config: &Resolved,
         lost: Option<&str>,
+        access: &Access,
     ) -> Result<VerifiedMembership, Failure> {
         let mut answers = Answers::default();
         let replies =
-            env::join_all(addresses.iter().map(|address| get(address, "/members", HTTP_TIMEOUT))).await;
+            env::join_all(addresses.iter().map(|address| get(address, "/members", HTTP_TIMEOUT, access)))
+                .await;
         // Skip the addresses that failed, because a dead host would cost a second timeout.
         let silent = addresses.iter().zip(&replies).filter(|(_, reply)| reply.is_err());
         let skipped: Vec<String> =
@@ -87,7 +87,7 @@ impl VerifiedMembership {
         addresses.iter().zip(replies).for_each(|(address, reply)| answers.add(address, reply, config));
         // Fetch the certificates after the epochs, so that a node that has reported an epoch can also supply
         // its certificate.
-        answers.evaluate(&chain_without(config, addresses, &skipped).await)
+        answers.evaluate(&chain_without(config, addresses, &skipped, access).await)
     }
 }
 

@@ -24,7 +24,7 @@ use quorate_replica::identity::members::plan::has_joined;
 use quorate_replica::sync::env::{self, Client};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::config::units::show_size;
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::Access;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,15 +39,15 @@ const PLANS_MAX: usize = 8;
 /// starts.
 pub type Admitted<'a> = &'a dyn Fn(&[EpochCertificate], Option<&Catalog>) -> Result<(), Failure>;
 
-/// Access to a cluster, for changing it.
+/// The means to change a cluster.
 #[derive(Clone)]
 pub struct Control<'a> {
     /// The configuration of any node. Only a switch and a drain work without one.
     pub config: Option<&'a Resolved>,
     /// Admin endpoints, each of a different node. If there are none, they are found from `config`.
     pub endpoints: &'a [String],
-    /// The admin token.
-    pub token: Token,
+    /// Includes the admin token.
+    pub access: Access,
     /// Signs what needs the operator's signature.
     pub signer: Signer<'a>,
     /// How long to wait without progress.
@@ -62,16 +62,16 @@ pub struct Control<'a> {
 
 impl<'a> Control<'a> {
     /// Creates a `Control` without the operator's key, and without progress reports.
-    pub fn new(config: &'a Resolved, token: Token, wait: Duration) -> Control<'a> {
-        Control { config: Some(config), ..Control::at(&[], token, wait) }
+    pub fn new(config: &'a Resolved, access: Access, wait: Duration) -> Control<'a> {
+        Control { config: Some(config), ..Control::at(&[], access, wait) }
     }
 
     /// Like `new`, but with admin endpoints instead of a configuration.
-    pub fn at(endpoints: &'a [String], token: Token, wait: Duration) -> Control<'a> {
+    pub fn at(endpoints: &'a [String], access: Access, wait: Duration) -> Control<'a> {
         Control {
             config: None,
             endpoints,
-            token,
+            access,
             signer: Signer::None,
             wait,
             progress: |_| {},
@@ -114,7 +114,7 @@ impl<'a> Control<'a> {
             };
             if let Some(&Step::MakeKeys(id)) = plan.steps.first() {
                 let old = rekey::member(id, &view.membership)?;
-                let new = rekey::with_next_keys(id, old, &self.token).await?;
+                let new = rekey::with_next_keys(id, old, &self.access).await?;
                 observed.next_keys =
                     Some(NewKeys { id, old: old.key, key: new.key, signing_key: new.signing_key });
                 plan = planner::plan(&observed, request, options)?;
@@ -220,7 +220,7 @@ impl<'a> Control<'a> {
 
     /// Returns a driver that publishes the catalog versions of a change that starts from `survey`.
     pub async fn catalog_driver(&self, survey: &Survey) -> Result<Driver, Failure> {
-        let mut driver = Driver::new(survey, self.token.clone(), None, self.wait, self.progress);
+        let mut driver = Driver::new(survey, self.access.clone(), None, self.wait, self.progress);
         if survey.is_signed {
             let operator = self.signer.load(survey.cluster.operator, "the cluster's operator key")?;
             self.countersign(&*operator).await?;
@@ -234,7 +234,7 @@ impl<'a> Control<'a> {
     pub(super) async fn countersign(&self, operator: &dyn Operator) -> Result<(), Failure> {
         if self.config.is_none() {
             for address in self.endpoints {
-                let reply = Client::new(address, ANSWER_WITHIN, None).get("/members").await.ok();
+                let reply = Client::reader(address, ANSWER_WITHIN, &self.access).get("/members").await.ok();
                 let answer: Value =
                     reply.and_then(|it| serde_json::from_str(&it.body).ok()).unwrap_or_default();
                 if answer["needs_signature"] == false && answer["epoch"] != 0 {

@@ -11,7 +11,7 @@ use quorate_core::crypto::VerifyingKey;
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::members::MemberId;
 use quorate_runtime::config::Resolved;
-use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::client::{Access, ClientError};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ pub struct Target<'a> {
     pub addresses: &'a [String],
     /// The configuration of any node.
     pub config: Option<&'a Resolved>,
+    /// How to reach the endpoints.
+    pub access: &'a Access,
 }
 
 /// The state of the cluster on which enough nodes agree.
@@ -53,13 +55,13 @@ impl Survey {
     }
 
     /// The witness of group 1, if enough nodes report one.
-    pub async fn witnesses(&self, wait: Duration) -> NodeSet {
+    pub async fn witnesses(&self, wait: Duration, access: &Access) -> NodeSet {
         if self.nodes.voters == self.cluster.nodes {
             return NodeSet::default();
         }
         let agreed =
             |answers: &Answers| answers.agreed(self.needed, &["witnesses"]).map(|it| it["witnesses"].clone());
-        let ask = |address| get(address, "/catalog", wait);
+        let ask = |address| get(address, "/catalog", wait, access);
         let ids =
             agreed(&poll(&self.addresses, usize::MAX, Duration::ZERO, ask, |it| agreed(it).is_some()).await);
         ids.unwrap_or_default().as_array().into_iter().flatten().filter_map(id_in).collect()
@@ -72,7 +74,7 @@ impl Survey {
         adds_byzantine: bool,
         wait: Duration,
     ) -> Result<Survey, Failure> {
-        let ask = |address| get(address, "/catalog", wait);
+        let ask = |address| get(address, "/catalog", wait, target.access);
         let is_enough = |answers: &Answers| {
             answers.agreed(needed(target, size, adds_byzantine, answers).0, AGREED).is_some()
         };

@@ -17,6 +17,7 @@ use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap};
 use quorate_core::crypto::threshold::Dealing;
 use quorate_core::wire::members::{Member, Membership};
 use quorate_replica::sync::env;
+use quorate_runtime::http::client::Access;
 use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -39,7 +40,8 @@ impl Control<'_> {
         to: ProtocolKind,
         options: &Options,
     ) -> Result<Outcome, Stopped> {
-        let target = Target { addresses: &self.addresses().await?, config: self.config };
+        let target =
+            Target { addresses: &self.addresses().await?, config: self.config, access: &self.access };
         let survey = Survey::take(&target, to.capabilities().is_byzantine(), self.wait).await?;
         let class = survey.catalog.active_named(name).filter(|class| class.name == name);
         let class = class.ok_or_else(|| Failure::from(ChangeError::NoSuchClass(name.into())))?;
@@ -50,7 +52,8 @@ impl Control<'_> {
             .flat_map(|set| survey.catalog.placement(set).positions().iter())
             .collect();
         let hosts = Class { members, ..class.clone() };
-        let plan = plan(&survey, class, to, answering(&survey.addresses, &hosts, hosts.members.len()).await)?;
+        let up = answering(&survey.addresses, &hosts, hosts.members.len(), &self.access).await;
+        let plan = plan(&survey, class, to, up)?;
         if options.dry_run {
             return Ok(Outcome { plan, catalog: Some(survey.catalog), ..Outcome::default() });
         }
@@ -139,7 +142,8 @@ pub async fn set_protocol(
             return Err(ChangeError::NodesChanged.into());
         }
         let class = next.named(name).expect("a switch keeps its class");
-        rules::check_switch(class, answering(&survey.addresses, class, class.switch_quorum()).await)?;
+        let up = answering(&survey.addresses, class, class.switch_quorum(), &driver.access).await;
+        rules::check_switch(class, up)?;
         if next.has_byzantine_group() && !catalog.has_byzantine_group() {
             if catalog.signature.is_none() {
                 catalog = driver.publish_signed(&catalog).await?;
@@ -169,15 +173,20 @@ fn counts(answers: &Answers, class: &Class) -> SortedMap<NodeId, u64> {
     counts
 }
 
-async fn ask(addresses: &[String], class: &Class, is_enough: impl Fn(&Answers) -> bool) -> Answers {
+async fn ask(
+    addresses: &[String],
+    class: &Class,
+    access: &Access,
+    is_enough: impl Fn(&Answers) -> bool,
+) -> Answers {
     let path = format!("/catalog/switch?group={}&set={}", class.name, class.first_group);
-    let ask = |address| get(address, &path, ANSWER_WITHIN);
+    let ask = |address| get(address, &path, ANSWER_WITHIN, access);
     poll(addresses, usize::MAX, Duration::ZERO, ask, is_enough).await
 }
 
 /// The members that answer. It stops asking at `enough`.
-async fn answering(addresses: &[String], class: &Class, enough: usize) -> NodeSet {
-    counts(&ask(addresses, class, |answers| enough <= counts(answers, class).len()).await, class)
+async fn answering(addresses: &[String], class: &Class, enough: usize, access: &Access) -> NodeSet {
+    counts(&ask(addresses, class, access, |answers| enough <= counts(answers, class).len()).await, class)
         .into_keys()
         .collect()
 }
@@ -196,7 +205,7 @@ pub(crate) async fn await_quorum(
     };
     let (mut shown, mut progressed_at) = (None, env::now());
     loop {
-        let count = done(&ask(addresses, class, |answers| done(answers) == total).await);
+        let count = done(&ask(addresses, class, &driver.access, |answers| done(answers) == total).await);
         if shown < Some(count) {
             (shown, progressed_at) = (Some(count), env::now());
             driver.progress(&format!("switched {count} of {total} groups"));

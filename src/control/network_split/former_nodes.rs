@@ -15,6 +15,7 @@ use quorate_replica::groups::Directory;
 use quorate_replica::identity::keys::Secrets;
 use quorate_replica::identity::members::plan::has_left;
 use quorate_replica::sync::env::{self, fs};
+use quorate_runtime::http::client::Access;
 use quorate_runtime::http::message::{Request, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -69,8 +70,13 @@ pub async fn show(context: &Context) -> Response {
 
 /// Fetches the other members' records, and returns those that more than f members report. `None` unless a
 /// majority answers.
-async fn inherited(directory: &Directory, membership: &Membership) -> Option<Vec<FormerNode>> {
-    let answers = ask_all(&Vec::from_iter(admins(membership)), "/members/former", directory.config()).await;
+async fn inherited(
+    directory: &Directory,
+    membership: &Membership,
+    access: &Access,
+) -> Option<Vec<FormerNode>> {
+    let answers =
+        ask_all(&Vec::from_iter(admins(membership)), "/members/former", directory.config(), access).await;
     let list = |(_, answer): &(String, Value)| Vec::<FormerNode>::deserialize(&answer["former_nodes"]).ok();
     let lists = Vec::from_iter(answers.iter().filter_map(list));
     let faulty = if directory.needs_signed_nodes() { (membership.members.len() - 1) / 3 } else { 0 };
@@ -101,7 +107,7 @@ pub async fn record(context: Rc<Context>) {
         if must_inherit
             && !before.membership.retired.is_empty()
             && level::V6 <= context.status.facts().feature_level
-            && let Some(records) = inherited(directory, &before.membership).await
+            && let Some(records) = inherited(directory, &before.membership, &context.admin_access).await
         {
             must_inherit = !add(directory, records).await;
         }

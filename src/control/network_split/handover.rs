@@ -20,9 +20,8 @@ use quorate_replica::groups::Directory;
 use quorate_replica::sync::env;
 use quorate_resp::deferred::Outcome;
 use quorate_resp::reply::{Version, Writer};
-use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::client::{Access, ClientError};
 use quorate_runtime::http::message::{LARGE_BODY_BYTES_MAX, Request, Response};
-use quorate_runtime::http::token::Token;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 
@@ -43,7 +42,7 @@ pub(super) struct HandoverClient {
     members: Vec<Member>,
     /// The number of failed requests so far, which selects the member to ask.
     failures: usize,
-    token: Option<Token>,
+    access: Access,
     key: Option<SigningKey>,
     events: EventSink,
     warned_at: Option<Instant>,
@@ -53,7 +52,7 @@ impl HandoverClient {
     pub async fn new(
         directory: &Directory,
         membership: Membership,
-        token: Option<Token>,
+        access: Access,
         events: EventSink,
     ) -> HandoverClient {
         let (key, members) = (former_nodes::own_key(directory).await, membership.members);
@@ -61,7 +60,7 @@ impl HandoverClient {
             directory: directory.clone(),
             members,
             failures: 0,
-            token,
+            access,
             key,
             events,
             warned_at: None,
@@ -75,7 +74,7 @@ impl HandoverClient {
     /// The body of the response, if the member has accepted the request.
     pub async fn post(&mut self, path: &str, body: &[u8]) -> Option<String> {
         let path = former_nodes::signed_path(&self.directory, self.key.as_ref(), path, body);
-        match env::Client::new(&self.member().admin, WAIT, self.token.clone()).post_body(&path, body).await {
+        match env::Client::new(&self.member().admin, WAIT, &self.access).post_body(&path, body).await {
             Ok(reply) => return Some(reply.body),
             Err(ClientError::Refused { status: REFUSED_PERMANENTLY, body, .. }) => {
                 let what = format!(

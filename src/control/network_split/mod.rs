@@ -45,7 +45,7 @@ pub fn connect_queue(
     let access = context.probe.groups().expect("a node's probe reaches its groups");
     let mut queue = open_queue(access.directory.config())?;
     queue.skip_to(quorate_replica::status::audit::now_ms());
-    let (counts, task) = submitter::connect(queue, (access, context.token.clone()), events);
+    let (counts, task) = submitter::connect(queue, (access, context.admin_access.clone()), events);
     context.own.push(counts);
     Ok(task)
 }
@@ -55,7 +55,7 @@ pub fn start(context: &mut Context, events: &EventSink) -> Result<Sender<()>, Ru
     let ((running, stop), task) = (bounded(0), connect_queue(context, events)?);
     let directory = context.probe.groups().expect("a node's probe reaches its groups").directory.clone();
     let cannot_start = || machine("cannot start the threads for network splits", MORE_PROCESSES);
-    removal::check_at_start(&directory, events);
+    removal::check_at_start(&directory, events, &context.admin_access);
     let metrics = monitor::start(context, &directory, events, &stop).map_err(cannot_start())?;
     context.own.push(metrics);
     let work = move || env::block_on(or(env::unblock(move || _ = stop.recv()), task()));

@@ -15,6 +15,7 @@ use quorate_replica::groups::Directory;
 use quorate_replica::identity::members::plan::has_left;
 use quorate_replica::identity::members::{genesis, stored};
 use quorate_replica::sync::env;
+use quorate_runtime::http::client::Access;
 use serde_json::Value;
 use std::rc::Rc;
 use std::time::Duration;
@@ -25,11 +26,11 @@ const WAIT_AT_START: Duration = Duration::from_secs(1);
 const WAIT: Duration = Duration::from_secs(3);
 
 /// Asks once, before the node serves.
-pub(super) fn check_at_start(directory: &Directory, events: &EventSink) {
+pub(super) fn check_at_start(directory: &Directory, events: &EventSink, access: &Access) {
     if let Some(membership) = stored::read(&directory.config().node.dir) {
         follow(directory, &membership, events);
     }
-    env::block_on(check(directory, NodeSet::default(), WAIT_AT_START, events));
+    env::block_on(check(directory, NodeSet::default(), WAIT_AT_START, events, access));
 }
 
 /// Repeats the check periodically. Once this node was removed, hands over the writes of its eventually
@@ -47,17 +48,19 @@ pub async fn run(context: Rc<Context>, events: EventSink) {
             peers.iter().filter(|peer| peer.up).map(|peer| NodeId(peer.node)).collect(),
             WAIT,
             &events,
+            &context.admin_access,
         )
         .await;
     };
     follow(directory, &membership, &events);
-    let handover_client = HandoverClient::new(directory, membership, context.token.clone(), events).await;
+    let handover_client =
+        HandoverClient::new(directory, membership, context.admin_access.clone(), events).await;
     replicas::send(&context, directory, handover_client).await;
 }
 
-async fn check(directory: &Directory, linked: NodeSet, wait: Duration, events: &EventSink) {
+async fn check(directory: &Directory, linked: NodeSet, wait: Duration, events: &EventSink, access: &Access) {
     if directory.unlogged().removal.get().is_none()
-        && let Some(membership) = inquire(directory, linked, wait).await
+        && let Some(membership) = inquire(directory, linked, wait, access).await
     {
         follow(directory, &membership, events);
     }
@@ -79,13 +82,18 @@ pub(super) fn follow(directory: &Directory, membership: &Membership, events: &Ev
 
 /// Asks the members that this node knows, and returns the membership that has removed it, if any. If none of
 /// them answers, it asks the members in its configuration, where the operator can name current ones.
-async fn inquire(directory: &Directory, linked: NodeSet, wait: Duration) -> Option<Membership> {
+async fn inquire(
+    directory: &Directory,
+    linked: NodeSet,
+    wait: Duration,
+    access: &Access,
+) -> Option<Membership> {
     let (config, current) = (directory.config(), directory.membership().latest());
-    let known = poll(directory, &current.membership, linked, wait).await?;
+    let known = poll(directory, &current.membership, linked, wait, access).await?;
     let (configured, is_unknown) = (genesis(config), known.denials == 0 && linked.is_empty());
     match known.removal() {
         None if is_unknown && wait == WAIT && !admins(&configured).eq(admins(&current.membership)) => {
-            poll(directory, &configured, linked, wait).await?.removal()
+            poll(directory, &configured, linked, wait, access).await?.removal()
         }
         removal => removal,
     }
@@ -96,6 +104,7 @@ async fn poll(
     membership: &Membership,
     linked: NodeSet,
     wait: Duration,
+    access: &Access,
 ) -> Option<Tally> {
     let config = directory.config();
     let others = || membership.members.iter().filter(|member| member.id != config.node.id);
@@ -104,7 +113,7 @@ async fn poll(
     let (sender, answers) = env::channel(membership.members.len());
     let mut pending = 0;
     for member in others().filter(|member| !linked.contains(member.id) && !member.admin.is_empty()) {
-        let (client, sender) = (env::Client::new(&member.admin, wait, None), sender.clone());
+        let (client, sender) = (env::Client::reader(&member.admin, wait, access), sender.clone());
         let (cluster, own) = (config.cluster.id.to_string(), config.node.id.0);
         pending += 1;
         env::detach(async move {

@@ -22,7 +22,7 @@ use quorate_replica::groups::compaction::Kept;
 use quorate_replica::probe::GroupAccess;
 use quorate_replica::sync::env::{self, Sender};
 use quorate_resp::deferred::{BATCH_WRITES_MAX, Outcome, Status, WRITE_BYTES_MAX};
-use quorate_runtime::http::token::Token;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::meter::{Metered, Report};
 use quorate_store::commands::system::deferred::places;
 use std::cell::RefCell;
@@ -41,7 +41,7 @@ struct Submitter {
     access: GroupAccess,
     front_ends: FrontEnds,
     events: EventSink,
-    token: Option<Token>,
+    admin_access: Access,
     /// The groups that have a task submitting their writes, each with whether the task's last attempt failed.
     draining: SortedMap<GroupId, bool>,
     /// The clients that wait for a result, by the sequence of their write.
@@ -65,7 +65,7 @@ pub struct Counts {
 /// calling thread.
 pub(crate) fn connect(
     queue: Queue,
-    (access, token): (&GroupAccess, Option<Token>),
+    (access, admin_access): (&GroupAccess, Access),
     events: &EventSink,
 ) -> (Arc<Counts>, impl AsyncFnOnce() + Send + use<>) {
     // A connection has one request at a time.
@@ -79,7 +79,7 @@ pub(crate) fn connect(
         access,
         front_ends,
         events,
-        token,
+        admin_access,
         draining,
         waiting,
         is_failing,
@@ -141,15 +141,17 @@ fn start_tasks(shared: &Shared, reachable: &SortedSet<GroupId>) {
 
 /// Submits the writes that were queued for `origin`, until none is left.
 async fn drain(shared: Shared, origin: GroupId) {
-    let (access, token, events) = {
+    let (access, admin_access, events) = {
         let submitter = shared.borrow();
-        (submitter.access.clone(), submitter.token.clone(), submitter.events.clone())
+        (submitter.access.clone(), submitter.admin_access.clone(), submitter.events.clone())
     };
     let mut handover_client = None;
     while shared.borrow().queue.by_group.contains_key(&origin) {
         if let Some(membership) = access.directory.removal().filter(|_| handover_client.is_none()) {
-            handover_client =
-                Some(HandoverClient::new(&access.directory, membership, token.clone(), events.clone()).await);
+            handover_client = Some(
+                HandoverClient::new(&access.directory, membership, admin_access.clone(), events.clone())
+                    .await,
+            );
         }
         let has_failed = shared.borrow().draining[&origin];
         let is_back = async || {

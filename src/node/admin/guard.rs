@@ -124,7 +124,7 @@ impl Guard {
 }
 
 pub(super) fn check_admin_token(context: &Context, request: &Request) -> Result<(), Response> {
-    let Some(token) = &context.token else {
+    let Some(token) = context.admin_access.token() else {
         return Err(Response::text(401, "this node has no admin token, so it accepts no changes\n"));
     };
     match &request.bearer {

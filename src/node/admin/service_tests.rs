@@ -14,7 +14,7 @@ use quorate_replica::identity::keys::KeyMaker;
 use quorate_replica::probe::{Answer, Ask, Probe};
 use quorate_replica::status::{Client, Facts, Status};
 use quorate_replica::sync::bell::Give;
-use quorate_runtime::http::client::ClientError;
+use quorate_runtime::http::client::{Access, ClientError};
 use quorate_runtime::http::message::{BODY_BYTES_MAX, HEAD_BYTES_MAX};
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::scratch::Scratch;
@@ -104,7 +104,7 @@ fn context(
         probe: mock_probe.clone(),
         membership: shared_membership(),
         keys: Arc::new(Maker),
-        token,
+        admin_access: Access::of_node(None, None, token),
         applied_lag_max: 10,
         probe_wait: Duration::from_millis(50),
         own: Vec::new(),
@@ -130,7 +130,7 @@ impl Fixture {
     fn client(&self, token: bool) -> Client {
         let path = self._scratch.path().join("token");
         let token = token.then(|| Token::read(&path).unwrap());
-        Client::new(&self.service.address().to_string(), WAIT, token)
+        Client::new(&self.service.address().to_string(), WAIT, &Access::of_node(None, None, token))
     }
 }
 

@@ -160,7 +160,7 @@ impl NativeClientSetup {
         let ((hang_up, hangups), shared) = (bounded(1), Shared::default());
         let signals = signals::signals(events, false, source.as_ref().map(|_| hang_up.clone()))?;
         let mut driver = self.driver()?;
-        let tls = Reloading::start(&self.config, false, events)?;
+        let tls = Reloading::start(&self.config, events)?;
         let doorbell = driver.doorbell();
         let core = self.core(id, events, &shared, tls.as_ref(), doorbell.clone());
         let (running, ended) = bounded::<()>(0);

@@ -31,7 +31,6 @@ use quorate_replica::status::{Facts, PeerFacts, ProvenFault, Status};
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::config::{Member, Resolved};
 use quorate_runtime::http::client::Access;
-use quorate_runtime::http::token::Token;
 use quorate_runtime::io::{SystemEntropy, listener};
 use quorate_runtime::meter::MetricsBoard;
 use quorate_runtime::tls::Credentials;
@@ -227,11 +226,14 @@ impl Common<'_> {
         keys: Maker,
         managers: Vec<SnapshotManager>,
     ) -> Result<(Service, Vec<Sender<()>>), RunError> {
-        let (options, token) = (!self.is_embedded).then(|| self.endpoint()).transpose()?.unzip();
+        let (options, access) = (!self.is_embedded).then(|| self.endpoint()).transpose()?.unzip();
         let Common { directory, status, board, events, tls, .. } = self;
-        let mut context = context(directory, status, board, probe, keys, token.flatten());
+        // An embedded node calls no admin endpoint.
+        let access = access.unwrap_or_else(Access::plain);
+        let mut context = context(directory, status, board, probe, keys, access);
         context.own.extend(tls.map(|tls| Arc::new(tls) as _));
-        let start = || healing::start(&context.status, context.probe.clone(), context.token.clone(), events);
+        let start =
+            || healing::start(&context.status, context.probe.clone(), context.admin_access.clone(), events);
         let healing = options.is_some().then(start).transpose();
         let healing = healing.map_err(machine("cannot start the threads for healing", MORE_PROCESSES))?;
         context.own.push(Arc::new(healing::Metrics(context.status.clone())));
@@ -244,7 +246,7 @@ impl Common<'_> {
         Ok((Service::start_for_shards(options, backend, context, managers, events.clone())?, running))
     }
 
-    fn endpoint(&self) -> Result<((ServiceOptions, Guard), Option<Token>), RunError> {
+    fn endpoint(&self) -> Result<((ServiceOptions, Guard), Access), RunError> {
         let admin = &self.directory.config().admin;
         let cure = "set admin.listen to a host:port of this machine";
         let address = listener::resolve(&admin.listen)
@@ -256,9 +258,8 @@ impl Common<'_> {
         let guard = Guard::new(self.directory.config(), self.tls.clone(), |what| {
             self.events.emit(Event::Warning { what })
         });
-        Access { tls: self.tls.as_ref().map(Credentials::connector), read_token: guard.read_token() }
-            .install();
-        Ok(((ServiceOptions { address, limits: HttpLimits::default() }, guard), token))
+        let access = Access::of_node(self.tls.clone(), guard.read_token(), token);
+        Ok(((ServiceOptions { address, limits: HttpLimits::default() }, guard), access))
     }
 
     /// The attacks of a node that was started with `--byzantine` for testing, and the number of the current
@@ -285,7 +286,7 @@ pub(super) fn context(
     board: Arc<MetricsBoard>,
     probe: NodeProbe,
     keys: Maker,
-    token: Option<Token>,
+    admin_access: Access,
 ) -> Context {
     let (times, capabilities) = (&directory.config().times, directory.config().group.protocol.capabilities());
     Context {
@@ -294,7 +295,7 @@ pub(super) fn context(
         probe: Arc::new(probe),
         membership: directory.membership().clone(),
         keys: Arc::new(keys),
-        token,
+        admin_access,
         applied_lag_max: APPLIED_LAG_MAX,
         probe_wait: if capabilities.is_asynchronous() {
             PROBE_WAIT.max(times.waits(capabilities).0)

@@ -132,7 +132,7 @@ fn run_until_stopped(
 ) -> Result<(), RunError> {
     let (hang_up, hangups) = crossbeam::channel::bounded(1);
     let signals = signals::signals(events, attack_plan.is_some(), source.as_ref().map(|_| hang_up.clone()))?;
-    let tls = startup::tls::Reloading::start(config, true, events)?;
+    let tls = startup::tls::Reloading::start(config, events)?;
     let mut threads = Threads::start(config, None)?;
     threads.remarks.drain(..).for_each(|what| events.emit(Event::Warning { what }));
     let Some((origin, directory)) = threads.known(&signals)? else { return Ok(()) };

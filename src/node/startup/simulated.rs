@@ -21,6 +21,7 @@ use quorate_replica::status::Status;
 use quorate_replica::status::snapshot_requests::ManagerBell;
 use quorate_replica::sync::env;
 use quorate_runtime::config::HealingMode;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::Driver;
 use quorate_runtime::meter::MetricsBoard;
@@ -93,13 +94,13 @@ impl Services {
         env::detach(task);
         let probe = NodeProbe::new(probes, GroupAccess { directory: directory.clone(), caller });
         let keys = makers.into_iter().reduce(Maker::merge).expect("a node has a shard");
-        let mut context =
-            assembly::context(directory, status.clone(), board, probe, keys, Some(token.clone()));
+        let access = Access::plain().with_token(token);
+        let mut context = assembly::context(directory, status.clone(), board, probe, keys, access.clone());
         env::detach(network_split::connect_queue(&mut context, events)?());
         let (context, counts) = service::start_tasks(context, managers, events.clone(), true);
         let (probe, endpoint) = (context.probe.clone(), Endpoint::new(context, counts));
         if config.healing.mode != HealingMode::Off {
-            env::detach(healing::run(status.clone(), probe.clone(), Some(token)));
+            env::detach(healing::run(status.clone(), probe.clone(), access));
         }
         Ok(Services { status, probe, endpoint, removed, watches, report_at: Instant::ZERO })
     }

@@ -7,7 +7,6 @@ use quorate_replica::error::{MORE_PROCESSES, RunError, machine};
 use quorate_replica::events::{Event, EventSink};
 use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::Role;
-use quorate_runtime::http::client::Access;
 use quorate_runtime::io::{Agent, Completion, Driver, clock};
 use quorate_runtime::meter::{Metered, Report};
 use quorate_runtime::tls::{Credentials, Layer, TlsError};
@@ -29,25 +28,15 @@ pub(crate) struct Reloading {
 }
 
 impl Reloading {
-    /// Returns `None` without TLS. With `calls_peers`, the process's calls to admin endpoints use the
-    /// reloaded credentials too.
-    pub fn start(
-        config: &Resolved,
-        calls_peers: bool,
-        events: &EventSink,
-    ) -> Result<Option<Reloading>, RunError> {
+    /// Returns `None` without TLS.
+    pub fn start(config: &Resolved, events: &EventSink) -> Result<Option<Reloading>, RunError> {
         let Some(settings) = &config.tls else { return Ok(None) };
         let cure = "correct the files of [tls]";
         let credentials = Credentials::load(settings, config.cluster.post_quantum)
             .map_err(|error| machine("cannot start TLS", cure)(std::io::Error::other(error)))?;
-        let mut watch = Watch {
-            credentials: credentials.clone(),
-            events: events.clone(),
-            calls_peers,
-            failure: None,
-            warned: None,
-        };
-        watch.changed();
+        let mut watch =
+            Watch { credentials: credentials.clone(), events: events.clone(), failure: None, warned: None };
+        watch.check_expiry();
         let (_running, stop) = bounded::<()>(0);
         let run = move || {
             while stop.recv_timeout(RELOAD_EVERY) == Err(RecvTimeoutError::Timeout) {
@@ -93,7 +82,6 @@ pub(crate) fn secure(
 struct Watch {
     credentials: Credentials,
     events: EventSink,
-    calls_peers: bool,
     /// The last error, and for how many attempts it has lasted.
     failure: Option<(TlsError, u64)>,
     /// The days left at the last warning about expiry.
@@ -117,15 +105,11 @@ impl Watch {
                 self.failure = Some((error, attempts));
             }
         }
-        self.changed();
+        self.check_expiry();
     }
 
-    /// Installs the current credentials, which a renewal may have changed too, and warns if the certificate
-    /// expires soon.
-    fn changed(&mut self) {
-        if self.calls_peers {
-            Access { tls: Some(self.credentials.connector()), ..Access::current() }.install();
-        }
+    /// Warns if the certificate, which a renewal may have changed too, expires soon.
+    fn check_expiry(&mut self) {
         let certificate = self.credentials.certificate();
         let days = (certificate.expires - (clock::wall().0 / 1000) as i64).div_euclid(DAY_SECONDS);
         if days < WARN_DAYS && self.warned.replace(days) != Some(days) {

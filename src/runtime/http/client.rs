@@ -1,10 +1,11 @@
 //! A blocking HTTP client for the admin endpoint, used by `quorate ctl`. It supports only what that server
 //! does.
 
+pub use super::access::Access;
 use super::connection::Connection;
 use super::message::HEAD_BYTES_MAX;
 use super::token::{Token, bearer};
-use crate::tls::{self, Certificate, Connector};
+use crate::tls::{self, Certificate};
 use quorate_core::base::lock;
 use serde::de::DeserializeOwned;
 use std::io::{self, Read};
@@ -20,30 +21,6 @@ pub const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of a response, in bytes.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
-/// The TLS settings and read token for a cluster's admin endpoints. The token for changes is passed
-/// separately.
-#[derive(Clone, Default, Debug)]
-pub struct Access {
-    /// `None` for plain HTTP.
-    pub tls: Option<Connector>,
-    /// The token for reads, where they need one.
-    pub read_token: Option<Token>,
-}
-
-/// Global, because a node or command talks to only one cluster, but from many places in the code.
-static ACCESS: Mutex<Access> = Mutex::new(Access { tls: None, read_token: None });
-
-impl Access {
-    /// Makes this the access of every [`Client`] that the process creates from now on.
-    pub fn install(self) {
-        *lock(&ACCESS) = self;
-    }
-    /// The access that was installed last.
-    pub fn current() -> Access {
-        lock(&ACCESS).clone()
-    }
-}
-
 /// A client for callers that do not know the type of a node's status.
 pub type Client = ClientOf<serde_json::Value>;
 
@@ -54,7 +31,6 @@ pub struct ClientOf<S> {
     address: String,
     /// How long each request may take.
     wait: Duration,
-    token: Option<Token>,
     keeps_alive: bool,
     /// The kept-alive connection of the last read.
     idle: Mutex<Option<Agent>>,
@@ -124,26 +100,25 @@ pub enum ClientError {
 
 impl<S: DeserializeOwned> ClientOf<S> {
     /// Creates a client for `host:port`, with or without `http://` before it. Each request may take `wait`.
-    pub fn new(address: &str, wait: Duration, token: Option<Token>) -> Self {
+    pub fn new(address: &str, wait: Duration, access: &Access) -> Self {
         Self {
             status: PhantomData,
-            access: Access::current(),
+            access: access.clone(),
             address: authority(address).into(),
             wait,
-            token,
             keeps_alive: false,
             idle: Mutex::default(),
         }
     }
 
+    /// Like `new`, but never sends the token for changes.
+    pub fn reader(address: &str, wait: Duration, access: &Access) -> Self {
+        Self::new(address, wait, &access.without_token())
+    }
+
     /// Keeps the connection open between reads, for callers that poll. A TLS handshake costs far more than a request.
     pub fn with_keep_alive(self) -> Self {
         Self { keeps_alive: true, ..self }
-    }
-
-    /// Replaces the process's access, for a program that talks to several clusters.
-    pub fn with_access(self, access: Access) -> Self {
-        Self { access, idle: Mutex::default(), ..self }
     }
 
     /// The certificate that the node presents, once it is verified. `None` without TLS.
@@ -183,7 +158,7 @@ impl<S: DeserializeOwned> ClientOf<S> {
     pub fn post_streaming(&self, path: &str, body: &[u8]) -> Result<impl Read + Send + use<S>, ClientError> {
         let connection = self.open()?;
         let each_read = connection.each_read.clone();
-        let response = self.send(&agent_for(connection), "POST", path, body, self.token.as_ref())?;
+        let response = self.send(&agent_for(connection), "POST", path, body, self.access.token())?;
         if response.status() != 200 {
             accept(&self.address, self.reply(response)?)?;
             return Err(self.foreign("its reply is not a stream".into()));
@@ -199,10 +174,10 @@ impl<S: DeserializeOwned> ClientOf<S> {
             false => self.reply(self.send(&agent_for(self.open()?), method, path, body, token)?),
         };
         if method != "GET" {
-            return attempt(self.token.as_ref());
+            return attempt(self.access.token());
         }
-        let token = self.access.read_token.as_ref().or(self.token.as_ref());
-        if self.access.tls.is_some() {
+        let token = self.access.token_for_reads();
+        if self.access.connector().is_some() {
             return attempt(token);
         }
         // Without TLS, a read sends a token only if the endpoint has refused the request without one.
@@ -231,7 +206,7 @@ impl<S: DeserializeOwned> ClientOf<S> {
     }
 
     fn open(&self) -> Result<Connection, ClientError> {
-        Connection::open(&self.address, self.access.tls.as_ref(), self.wait)
+        Connection::open(&self.address, self.access.connector().as_ref(), self.wait)
             .map_err(|error| self.unreachable(error))
     }
 
@@ -351,7 +326,7 @@ mod tests {
             assert_ne!(stream.read(&mut [0; 1024]).unwrap(), 0);
             let _ = stream.write_all(&response);
         });
-        Client::new(&address, HTTP_TIMEOUT, None)
+        Client::new(&address, HTTP_TIMEOUT, &Access::plain())
     }
 
     #[test]
@@ -382,8 +357,8 @@ mod tests {
     #[test]
     fn reads_share_a_connection_until_it_closes_and_a_change_gets_its_own() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let client =
-            Client::new(&listener.local_addr().unwrap().to_string(), HTTP_TIMEOUT, None).with_keep_alive();
+        let client = Client::new(&listener.local_addr().unwrap().to_string(), HTTP_TIMEOUT, &Access::plain())
+            .with_keep_alive();
         // Each connection answers two requests with its number.
         std::thread::spawn(move || {
             for (number, mut stream) in listener.incoming().flatten().take(3).enumerate() {
@@ -406,7 +381,11 @@ mod tests {
     #[test]
     fn a_change_whose_answer_is_lost_may_have_been_made() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let client = Client::new(&listener.local_addr().unwrap().to_string(), Duration::from_secs(5), None);
+        let client = Client::new(
+            &listener.local_addr().unwrap().to_string(),
+            Duration::from_secs(5),
+            &Access::plain(),
+        );
         let reset = std::thread::spawn(move || {
             for _ in 0..2 {
                 // Closing with unread bytes resets the connection for the client.
@@ -432,7 +411,7 @@ mod tests {
                 stream.write_all(&[byte]).is_ok()
             })
         });
-        let client = Client::new(&address, Duration::from_millis(200), None);
+        let client = Client::new(&address, Duration::from_millis(200), &Access::plain());
         assert!(matches!(client.get("/statusz"), Err(ClientError::Broken { .. })));
         drips.join().unwrap();
     }
@@ -441,7 +420,8 @@ mod tests {
     fn a_refused_connection_is_reported_with_the_address() {
         // A port that was free a moment ago and that nobody listens on.
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let client = Client::new(&format!("http://127.0.0.1:{port}/"), Duration::from_secs(5), None);
+        let client =
+            Client::new(&format!("http://127.0.0.1:{port}/"), Duration::from_secs(5), &Access::plain());
         let error = client.get("/statusz").unwrap_err();
         assert!(matches!(error, ClientError::Connect { .. }), "{error}");
         assert!(error.to_string().contains(&format!("127.0.0.1:{port}")));

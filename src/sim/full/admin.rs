@@ -187,12 +187,12 @@ async fn relay(written: &Receiver<Vec<u8>>, to_client: &Sender<Vec<u8>>, fate: &
 #[cfg(test)]
 mod tests {
     use super::super::Swarm;
-    use super::super::node::admin_token;
+    use super::super::node::admin_access;
     use super::*;
     use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 
     fn client(node: usize) -> env::Client {
-        env::Client::new(&admin_address(node), HTTP_TIMEOUT, Some(admin_token()))
+        env::Client::new(&admin_address(node), HTTP_TIMEOUT, &admin_access())
     }
 
     fn command<T: 'static>(world: &mut World, main: impl Future<Output = T> + 'static) -> T {
@@ -218,7 +218,9 @@ mod tests {
         let key = command(&mut world, async {
             assert_eq!(client(1).status().await.unwrap().peers.iter().filter(|peer| peer.up).count(), 2);
             client(1).get("/readyz").await.unwrap();
-            let refused = env::Client::new(&admin_address(0), HTTP_TIMEOUT, None).post("/keys/next").await;
+            let refused = env::Client::new(&admin_address(0), HTTP_TIMEOUT, &admin_access().without_token())
+                .post("/keys/next")
+                .await;
             assert!(matches!(refused, Err(ClientError::Refused { status: 401, .. })), "{refused:?}");
             client(0).post("/keys/next").await.unwrap()
         });

@@ -32,6 +32,7 @@ use quorate_replica::snapshot_files::load::SnapshotFiles;
 use quorate_replica::sync::env;
 use quorate_runtime::config::cores::{Cores, Role};
 use quorate_runtime::config::{self, Cluster, Member, Resolved};
+use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::{self, Token};
 use quorate_runtime::io::{Completion, Driver, Entropy};
 use quorate_runtime::log::Identity;
@@ -70,6 +71,11 @@ pub(super) fn admin_address(index: usize) -> String {
 }
 pub(super) fn admin_token() -> Token {
     token::from_entropy([3; 32])
+}
+
+/// A simulated cluster has no TLS, and its reads are open.
+pub(super) fn admin_access() -> Access {
+    Access::plain().with_token(admin_token())
 }
 
 /// A running node: its driver, its agents and its admin thread.

@@ -8,7 +8,7 @@
 use super::bench;
 use crate::cluster::harness::{Cluster, Run, has, quorate_in};
 use quorate_replica::status::Client;
-use quorate_runtime::http::client::HTTP_TIMEOUT;
+use quorate_runtime::http::client::{Access, HTTP_TIMEOUT};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
@@ -146,7 +146,7 @@ fn batching_can_be_turned_off_and_the_flush_delay_changed_on_a_running_node() {
     client.raw(&b"SET a b\r\n".repeat(500)).unwrap();
     (0..500).for_each(|_| drop(client.reply().unwrap()));
     cluster.await_metric(1, "batches_total", 500.0);
-    let anonymous = Client::new(&cluster.admins[0], HTTP_TIMEOUT, None);
+    let anonymous = Client::new(&cluster.admins[0], HTTP_TIMEOUT, &Access::plain());
     let operator = cluster.operator(1, HTTP_TIMEOUT);
     assert!(anonymous.post("/flush-delay?to=50ms").unwrap_err().to_string().contains("401"));
     assert!(operator.post("/flush-delay?to=11s").unwrap_err().to_string().contains("from 0s to 10s"));

@@ -2,6 +2,7 @@
 
 use super::{Cluster, TIMEOUT, await_true};
 use quorate_replica::status::Client;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::Token;
 use serde_json::Value;
 use std::io::{Read, Write};
@@ -58,7 +59,7 @@ impl Cluster {
     /// Returns Quorate's own client for the node's admin endpoint, with the admin token.
     pub fn operator(&self, node: usize, timeout: Duration) -> Client {
         let token = Token::read(&self.dir.join("admin.token")).expect("init wrote it");
-        Client::new(&self.admins[node - 1], timeout, Some(token))
+        Client::new(&self.admins[node - 1], timeout, &Access::plain().with_token(token))
     }
 
     /// The values of the series of `quorate_{name}` whose labels contain `label`. `None` if the node does not answer.

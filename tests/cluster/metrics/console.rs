@@ -6,6 +6,7 @@ use super::browser::Browser;
 use crate::cluster::harness::{Cluster, await_some, await_true, http_exchange};
 use crate::cluster::load::Load;
 use quorate_runtime::http::client::{Access, ClientError};
+use quorate_runtime::http::token::Token;
 use quorate_runtime::tls::{Connector, Trust};
 use serde_json::Value;
 use std::time::Duration;
@@ -133,8 +134,8 @@ fn the_data_page_shows_prefixes_keys_indexes_slow_commands_and_errors() {
 fn post_data(cluster: &Cluster, query: &Value) -> (u16, String) {
     let ca_file = Some(cluster.dir.join("ca.crt")).filter(|path| path.exists());
     let tls = ca_file.map(|path| Connector::new(&Trust { ca_file: Some(path), ..Trust::default() }).unwrap());
-    let client =
-        cluster.operator(1, Duration::from_secs(60)).with_access(Access { tls, ..Access::default() });
+    let access = Access::new(tls, None).with_token(Token::read(&cluster.dir.join("admin.token")).unwrap());
+    let client = quorate_replica::status::Client::new(&cluster.admins[0], Duration::from_secs(60), &access);
     match client.post_body("/data", query.to_string().as_bytes()) {
         Ok(reply) => (reply.status, reply.body),
         Err(ClientError::Refused { status, body, .. }) => (status, body),

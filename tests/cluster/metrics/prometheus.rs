@@ -5,7 +5,7 @@ use crate::cluster::harness::{Cluster, Run, await_some, free_base, has, http_exc
 use crate::cluster::load::Load;
 use quorate_bench::launch::Process;
 use quorate_replica::status::Client;
-use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
+use quorate_runtime::http::client::{Access, ClientError, HTTP_TIMEOUT};
 use quorate_runtime::http::token::Token;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -93,7 +93,8 @@ impl Prometheus {
 /// Posts `body` to `/model-quality`, with or without the admin token, and returns the status code.
 fn report_quality(cluster: &Cluster, has_token: bool, body: &str) -> u16 {
     let token = has_token.then(|| Token::read(&cluster.dir.join("admin.token")).unwrap());
-    match Client::new(&cluster.admins[0], 6 * HTTP_TIMEOUT, token)
+    let access = token.map_or_else(Access::plain, |token| Access::plain().with_token(token));
+    match Client::new(&cluster.admins[0], 6 * HTTP_TIMEOUT, &access)
         .post_body("/model-quality", body.as_bytes())
     {
         Ok(reply) => reply.status,

@@ -167,7 +167,7 @@ async fn check_moved(context: &Context, catalog: &Catalog, classes: &[u32]) -> R
     let groups: &Vec<(u32, ())> =
         &moving().flat_map(|(class, _)| class.placed_ids()).map(|id| (id, ())).collect();
     let ask = |member: &Member| {
-        let (node, client) = (member.id, Client::new(&member.admin, ANSWER_WITHIN, context.token.clone()));
+        let (node, client) = (member.id, Client::new(&member.admin, ANSWER_WITHIN, &context.admin_access));
         async move {
             let mut done = SortedSet::new();
             for chunk in groups.chunks(GROUPS_MAX) {

@@ -208,7 +208,8 @@ pub(super) async fn record_drain(context: &Context, is_drained: bool) -> bool {
     // This node may be a witness, or cut off.
     let path = &format!("/healing/drained?id={id}{}", if is_drained { "" } else { "&undo" });
     let others = current.membership.members.iter().filter(|member| member.id != id.position());
-    let post = |member| requests::post(&*context.probe, &context.token, member, path, &[], RECORD_WITHIN);
+    let post =
+        |member| requests::post(&*context.probe, &context.admin_access, member, path, &[], RECORD_WITHIN);
     env::join_all(others.map(post)).await.iter().any(Result::is_ok)
 }
 

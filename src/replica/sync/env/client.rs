@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_lite::stream::{self, BoxedLocal, StreamExt};
 use futures_lite::{AsyncRead, AsyncReadExt, future};
 use quorate_runtime::http::client::{self as blocking, Access, ClientError, Reply};
-use quorate_runtime::http::token::{Token, bearer};
+use quorate_runtime::http::token::bearer;
 use std::io::{self, ErrorKind, Read};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -20,14 +20,18 @@ const CHUNKS_MAX: usize = 64;
 pub struct Client {
     address: String,
     wait: Duration,
-    token: Option<Token>,
     access: Access,
 }
 
 impl Client {
     /// For `host:port`, with or without `http://` before it. A request may take `wait`.
-    pub fn new(address: &str, wait: Duration, token: Option<Token>) -> Client {
-        Client { address: blocking::authority(address).into(), wait, token, access: Access::current() }
+    pub fn new(address: &str, wait: Duration, access: &Access) -> Client {
+        Client { address: blocking::authority(address).into(), wait, access: access.clone() }
+    }
+
+    /// Like `new`, but never sends the token for changes.
+    pub fn reader(address: &str, wait: Duration, access: &Access) -> Client {
+        Client::new(address, wait, &access.without_token())
     }
 
     /// The endpoint's `host:port`.
@@ -82,8 +86,8 @@ impl Client {
         &self,
         request: impl FnOnce(blocking::Client) -> Result<T, ClientError> + Send + 'static,
     ) -> Result<T, ClientError> {
-        let Client { address, wait, token, access } = self.clone();
-        let client = blocking::Client::new(&address, wait, token).with_access(access);
+        let Client { address, wait, access } = self.clone();
+        let client = blocking::Client::new(&address, wait, &access);
         on_thread(move || request(client)).await.map_err(|error| ClientError::Connect { address, error })?
     }
 
@@ -109,8 +113,8 @@ impl Client {
             (self.address.clone(), blocking::escape(path), body.len(), now());
         let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n");
         head.extend(
-            self.token
-                .iter()
+            self.access
+                .token()
                 .map(|token| format!("Authorization: Bearer {}\r\n", bearer(token, &self.address))),
         );
         let request = [format!("{head}Content-Length: {length}\r\n\r\n").as_bytes(), body].concat();

@@ -4,6 +4,7 @@
 use super::*;
 use futures_lite::AsyncReadExt;
 use quorate_runtime::config::Backend;
+use quorate_runtime::http::client::Access;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
@@ -34,7 +35,11 @@ fn requests_run_concurrently_and_a_body_streams() {
     const BYTES: usize = 3 << 20;
     on_both_backends(async || {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let client = Client::new(&listener.local_addr().unwrap().to_string(), Duration::from_secs(60), None);
+        let client = Client::new(
+            &listener.local_addr().unwrap().to_string(),
+            Duration::from_secs(60),
+            &Access::plain(),
+        );
         let server = std::thread::spawn(move || {
             // Neither is answered before both have connected.
             for (mut stream, _) in [listener.accept().unwrap(), listener.accept().unwrap()] {

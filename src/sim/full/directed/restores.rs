@@ -8,7 +8,7 @@
 use super::operations::world_with;
 use crate::full::World;
 use crate::full::inspect::Waiter;
-use crate::full::node::{admin_token, operator_key};
+use crate::full::node::{admin_access, operator_key};
 use crate::full::operator::Command;
 use crate::full::world::MS;
 use crate::violation::hold;
@@ -200,7 +200,7 @@ impl Run {
         let process = self.world.spawn_process(async move {
             let signer = Signer::Key(Arc::new(operator_key()));
             let control =
-                Control { endpoints: &addresses, signer, ..Control::new(&config, admin_token(), WAIT) };
+                Control { endpoints: &addresses, signer, ..Control::new(&config, admin_access(), WAIT) };
             let result = command(control).await;
             shared.replace(Some(result.map_err(|why| why.message)));
         });
@@ -214,10 +214,10 @@ impl Run {
     }
 
     fn back_up(&mut self) -> Vec<u8> {
-        let taken = self.operate(async |Control { endpoints: addresses, config, token, .. }| {
+        let taken = self.operate(async |Control { endpoints: addresses, config, access, .. }| {
             let mut file = Cursor::new(Vec::new());
             take::take(
-                &take::Request { addresses, config, token: &token, allows_missing: false },
+                &take::Request { addresses, config, access: &access, allows_missing: false },
                 &mut file,
                 &mut (),
             )

@@ -10,6 +10,7 @@ use quorate_control::members::survey::{Survey, Target};
 use quorate_control::members::{Control, Failure, Joiner, Kind, Options, Request, Signer, Stopped};
 use quorate_replica::sync::env;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::with_key;
 use std::cell::{Cell, RefCell};
 use std::io::Cursor;
@@ -109,7 +110,7 @@ impl Command {
             endpoints: addresses,
             signer: Signer::Key(Arc::new(operator_key())),
             admitted: Some(&admitted),
-            ..Control::new(config, token, WAIT)
+            ..Control::new(config, Access::plain().with_token(token), WAIT)
         };
         let interrupted = |failure| Stopped { failure, has_begun: true };
         match self {
@@ -128,8 +129,8 @@ impl Command {
                 change_groups(&control, request, terminal.accepts_loss).await.map_err(interrupted)?
             }
             &Command::Backup { allows_missing } => {
-                let request =
-                    take::Request { addresses, config: Some(config), token: &control.token, allows_missing };
+                let access = &control.access;
+                let request = take::Request { addresses, config: Some(config), access, allows_missing };
                 let mut file = Cursor::new(Vec::new());
                 let taken = take::take(&request, &mut file, &mut ()).await?;
                 return Ok(Done::Backup(Box::new(taken), file.into_inner()));
@@ -145,7 +146,7 @@ impl Command {
                 spares::renew(&control).await;
                 env::sleep(WAIT / 2).await;
                 for address in addresses {
-                    let client = env::Client::new(address, WAIT / 8, Some(control.token.clone()));
+                    let client = env::Client::new(address, WAIT / 8, &control.access);
                     // Report a warning if healing has raised an alert and now waits for `--accept-data-loss`.
                     // Ask for the current reason separately, because an incident alerts only once, and its
                     // reason can change afterwards.
@@ -171,7 +172,7 @@ async fn change_groups(
 ) -> Result<(), Failure> {
     let adds_byzantine =
         matches!(request, change::Request::Create(new) if new.protocol.capabilities().is_byzantine());
-    let target = Target { addresses: control.endpoints, config: control.config };
+    let target = Target { addresses: control.endpoints, config: control.config, access: &control.access };
     let survey = Survey::take(&target, adds_byzantine, WAIT).await?;
     let named_nodes = request.named_nodes().filter(|_| request.name() == Command::CONFINED_CLASS);
     let placed = request.clone().placed(&survey.catalog, &survey.nodes)?;

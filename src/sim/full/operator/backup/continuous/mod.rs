@@ -6,7 +6,7 @@ mod bucket;
 mod scenarios;
 
 use super::{Acknowledged, Source};
-use crate::full::node::{admin_token, operator_key};
+use crate::full::node::{admin_access, operator_key};
 use crate::full::world::MS;
 use crate::full::{Swarm, World};
 use crate::violation::{fail, hold};
@@ -65,10 +65,12 @@ struct Run {
 /// `quorate ctl backup start`.
 async fn start(config: &Resolved, addresses: &[String], plan: &str) -> Result<(), Failure> {
     let signer = Signer::Key(Arc::new(operator_key()));
-    let control = Control { endpoints: addresses, signer, ..Control::new(config, admin_token(), WAIT) };
-    let client = env::Client::new(&addresses[0], WAIT, Some(admin_token()));
+    let control = Control { endpoints: addresses, signer, ..Control::new(config, admin_access(), WAIT) };
+    let client = env::Client::new(&addresses[0], WAIT, &control.access);
     client.post_body(&format!("{PATH}/check?create"), plan.as_bytes()).await?;
-    let survey = Survey::take(&Target { addresses, config: Some(config) }, false, WAIT).await?;
+    let survey =
+        Survey::take(&Target { addresses, config: Some(config), access: &control.access }, false, WAIT)
+            .await?;
     let (driver, mut catalog) = (control.catalog_driver(&survey).await?, survey.catalog);
     while catalog.sections.backup.is_none() {
         catalog = driver.commit(&catalog, catalog.with_backup(Some(plan.into()))).await?.0;
