@@ -9,6 +9,7 @@ use quorate_node::admin::guard::Guard;
 use quorate_replica::identity::members;
 use quorate_replica::sync::env;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::http::token::TokenFiles;
 use quorate_runtime::tls::Credentials;
 
 use serde_json::json;
@@ -26,7 +27,7 @@ pub(super) fn wait(config: &Resolved, output: Output) -> Result<(), Failure> {
     }
     let tls =
         config.tls.as_ref().map(|tls| Credentials::load(tls, config.cluster.post_quantum)).transpose()?;
-    let guard = Guard::new(config, tls, |why| eprintln!("quorate: {why}"));
+    let guard = Guard::new(config, tls, &mut TokenFiles::default(), |why| eprintln!("quorate: {why}"));
     let mut access = crate::tls::access_for(config)?;
     let listener =
         TcpListener::bind(admin).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));

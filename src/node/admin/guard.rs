@@ -7,7 +7,7 @@ use quorate_replica::context::Context;
 use quorate_replica::sync::env;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::message::{Request, Response};
-use quorate_runtime::http::token::{self, Token, is_signed_for};
+use quorate_runtime::http::token::{self, Token, TokenFiles, is_signed_for};
 use quorate_runtime::tls::{Credentials, TlsError};
 use serde_json::json;
 
@@ -31,11 +31,16 @@ pub struct Guard {
 impl Guard {
     /// Reads the tokens. An unreadable token grants no access, and an unreadable read-only token is reported
     /// to `warn`.
-    pub fn new(config: &Resolved, tls: Option<Credentials>, mut warn: impl FnMut(String)) -> Guard {
-        let read_only = config.admin.read_token_file.as_deref().map(token::follow);
+    pub fn new(
+        config: &Resolved,
+        tls: Option<Credentials>,
+        files: &mut TokenFiles,
+        mut warn: impl FnMut(String),
+    ) -> Guard {
+        let read_only = config.admin.read_token_file.as_deref().map(|path| files.follow(path));
         let read_only =
             read_only.and_then(|token| token.inspect_err(|error| warn(token::about_read_token(error))).ok());
-        let tokens = read_only.into_iter().chain(token::follow(&config.admin.token_file).ok()).collect();
+        let tokens = read_only.into_iter().chain(files.follow(&config.admin.token_file).ok()).collect();
         Guard { tls, reads_need_token: !config.admin.open_reads, tokens, site: Some(Site::of(config)) }
     }
 

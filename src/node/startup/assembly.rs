@@ -31,6 +31,7 @@ use quorate_replica::status::{Facts, PeerFacts, ProvenFault, Status};
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::config::{Member, Resolved};
 use quorate_runtime::http::client::Access;
+use quorate_runtime::http::token::TokenFiles;
 use quorate_runtime::io::{SystemEntropy, listener};
 use quorate_runtime::meter::MetricsBoard;
 use quorate_runtime::tls::Credentials;
@@ -54,6 +55,8 @@ pub struct Node {
     pub counts: Arc<quorate_replica::snapshots::Counts>,
     /// Gets a value once this node was removed from the cluster.
     pub removed: Receiver<()>,
+    /// The tokens that SIGHUP reloads.
+    pub token_files: TokenFiles,
     safeguards: Option<Safeguards>,
     /// Healing, the audit trail and the threads for network splits run until these are dropped. An embedded
     /// node has none.
@@ -152,9 +155,9 @@ pub fn assemble(
     let (status, probe, counts) = (common.status.clone(), probes[0].clone(), managers[0].counts());
     let all_shards = NodeProbe::new(probes, GroupAccess { directory: directory.clone(), caller });
     let keys = keys.into_iter().reduce(Maker::merge).expect("a node has a shard");
-    let (service, _healing) = common.serve(all_shards, keys, managers)?;
+    let (service, token_files, _healing) = common.serve(all_shards, keys, managers)?;
     let (removed, safeguards) = (safeguards.removed.clone(), Some(safeguards));
-    Ok(Node { cores, service, status, probe, counts, removed, safeguards, _healing, _reclaim })
+    Ok(Node { cores, service, status, probe, counts, removed, token_files, safeguards, _healing, _reclaim })
 }
 
 fn start_reclaiming(directory: Directory) -> Result<crossbeam::channel::Sender<()>, RunError> {
@@ -225,8 +228,10 @@ impl Common<'_> {
         probe: NodeProbe,
         keys: Maker,
         managers: Vec<SnapshotManager>,
-    ) -> Result<(Service, Vec<Sender<()>>), RunError> {
-        let (options, access) = (!self.is_embedded).then(|| self.endpoint()).transpose()?.unzip();
+    ) -> Result<(Service, TokenFiles, Vec<Sender<()>>), RunError> {
+        let mut token_files = TokenFiles::default();
+        let (options, access) =
+            (!self.is_embedded).then(|| self.endpoint(&mut token_files)).transpose()?.unzip();
         let Common { directory, status, board, events, tls, .. } = self;
         // An embedded node calls no admin endpoint.
         let access = access.unwrap_or_else(Access::plain);
@@ -243,19 +248,21 @@ impl Common<'_> {
         let adapt = adapt.map_err(machine("cannot start the thread for adaptation", MORE_PROCESSES))?;
         let running = healing.into_iter().chain(split_tasks).chain(adapt.flatten()).collect();
         let backend = directory.config().io.backend;
-        Ok((Service::start_for_shards(options, backend, context, managers, events.clone())?, running))
+        let service = Service::start_for_shards(options, backend, context, managers, events.clone())?;
+        Ok((service, token_files, running))
     }
 
-    fn endpoint(&self) -> Result<((ServiceOptions, Guard), Access), RunError> {
+    fn endpoint(&self, token_files: &mut TokenFiles) -> Result<((ServiceOptions, Guard), Access), RunError> {
         let admin = &self.directory.config().admin;
         let cure = "set admin.listen to a host:port of this machine";
         let address = listener::resolve(&admin.listen)
             .map_err(machine(format!("cannot resolve the admin address {}", admin.listen), cure))?[0];
         // Without a readable token nothing can be changed over HTTP; that is no reason not to serve.
-        let token = quorate_runtime::http::token::follow(&admin.token_file)
+        let token = token_files
+            .follow(&admin.token_file)
             .inspect_err(|error| self.events.emit(Event::Warning { what: error.to_string() }))
             .ok();
-        let guard = Guard::new(self.directory.config(), self.tls.clone(), |what| {
+        let guard = Guard::new(self.directory.config(), self.tls.clone(), token_files, |what| {
             self.events.emit(Event::Warning { what })
         });
         let access = Access::of_node(self.tls.clone(), guard.read_token(), token);

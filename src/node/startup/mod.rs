@@ -172,8 +172,8 @@ fn run_until_stopped(
         admin: ready.admin.to_string(),
         kernel: with_placement(&threads.ring, source.as_ref()),
     });
-    let mut reload =
-        || source.iter_mut().for_each(|it| it.reload(reload::Target::Node(&directory), lines, events));
+    let target = reload::Target::Node { directory: &directory, token_files: &node.token_files };
+    let mut reload = || source.iter_mut().for_each(|it| it.reload(target, lines, events));
     let ends = [&node.removed, &directory.storage().damage.restarts.1];
     let ended = threads.wait(&signals, ends, (&hangups, &mut reload));
     *next = Next::after(&ended, &directory, events);

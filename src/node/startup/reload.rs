@@ -6,7 +6,7 @@ use quorate_replica::events::log_lines::LogLines;
 use quorate_replica::events::{Event, EventSink};
 use quorate_replica::groups::Directory;
 use quorate_runtime::config::{ClientCerts, Layers, Resolved, is_local};
-use quorate_runtime::http::token;
+use quorate_runtime::http::token::TokenFiles;
 
 const RELOADABLE: [&str; 10] = [
     "log_lines.level",
@@ -32,7 +32,7 @@ pub struct Source<'a> {
 /// What a reload changes.
 #[derive(Clone, Copy)]
 pub(crate) enum Target<'a> {
-    Node(&'a Directory),
+    Node { directory: &'a Directory, token_files: &'a TokenFiles },
     NativeClient { front_ends: &'a FrontEnds, listen: &'a str },
 }
 
@@ -50,8 +50,10 @@ pub fn check_protected(config: &Resolved, listen: &str) -> Result<(), String> {
 impl Source<'_> {
     /// Reloads the tokens and settings, and logs the outcome.
     pub(crate) fn reload(&mut self, target: Target, lines: &LogLines, events: &EventSink) {
-        for error in token::reload() {
-            events.emit(Event::Warning { what: format!("{error}; the previous token stays in use") });
+        if let Target::Node { token_files, .. } = target {
+            for error in token_files.reload() {
+                events.emit(Event::Warning { what: format!("{error}; the previous token stays in use") });
+            }
         }
         let outcome = self.apply(target, lines).unwrap_or_else(|why| {
             format!("the previous settings stay in use, and a restart would fail: {why}")
@@ -75,7 +77,7 @@ impl Source<'_> {
         }
         let mut config = mixed.resolve().map_err(|error| error.to_string())?;
         let files = match target {
-            Target::Node(directory) => {
+            Target::Node { directory, .. } => {
                 super::limit_connections(&mut config);
                 directory.routes().latest().front_ends.reload(client_options(&config));
                 directory.set_explicit_settings(config.explicit_settings.clone());

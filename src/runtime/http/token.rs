@@ -11,14 +11,14 @@
 //! ```
 
 use crate::config::text_file;
+use quorate_core::base::SortedMap;
 use quorate_core::base::hex::{from_hex, to_hex};
-use quorate_core::base::{SortedMap, lock};
 use quorate_core::crypto::{HybridSignature, SigningKey, VerifyingKey};
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use zeroize::Zeroizing;
 
 /// A secret token. It can neither be printed nor compared with `==`.
@@ -29,8 +29,9 @@ pub struct Token {
     successor: Arc<OnceLock<Token>>,
 }
 
-/// The tokens that are reloaded when their files change, by path.
-static FOLLOWED: Mutex<SortedMap<PathBuf, Token>> = Mutex::new(SortedMap::new());
+/// The tokens that [`TokenFiles::reload`] keeps equal to their files, by path.
+#[derive(Default)]
+pub struct TokenFiles(SortedMap<PathBuf, Token>);
 
 /// The minimum length of a token, in characters: 128 bits in hexadecimal.
 const TEXT_BYTES_MIN: usize = 32;
@@ -107,6 +108,12 @@ impl Token {
         &self.newest().text
     }
 
+    fn replace_with(&self, new: Token) {
+        if self.reveal() != new.reveal() {
+            self.newest().successor.get_or_init(|| new);
+        }
+    }
+
     fn newest(&self) -> &Token {
         std::iter::successors(Some(self), |it| it.successor.get()).last().unwrap_or(self)
     }
@@ -118,20 +125,22 @@ impl std::fmt::Debug for Token {
     }
 }
 
-/// Reads a token that [`reload`] keeps equal to its file.
-pub fn follow(path: &Path) -> Result<Token, TokenError> {
-    let (new, mut all) = (Token::read(path)?, lock(&FOLLOWED));
-    let known = all.entry(path.into()).or_insert_with(|| new.clone());
-    if known.reveal() != new.reveal() {
-        known.newest().successor.get_or_init(|| new);
+impl TokenFiles {
+    /// Reads a token that follows the reloads of its file.
+    pub fn follow(&mut self, path: &Path) -> Result<Token, TokenError> {
+        let new = Token::read(path)?;
+        let known = self.0.entry(path.into()).or_insert_with(|| new.clone());
+        known.replace_with(new);
+        Ok(known.clone())
     }
-    Ok(known.clone())
-}
 
-/// Reads the files of [`follow`] again. A token whose file has one of the returned errors stays as it is.
-pub fn reload() -> Vec<TokenError> {
-    let paths = Vec::from_iter(lock(&FOLLOWED).keys().cloned());
-    paths.iter().filter_map(|path| follow(path).err()).collect()
+    /// Reads the files again. A token whose file has one of the returned errors stays as it is.
+    pub fn reload(&self) -> Vec<TokenError> {
+        self.0
+            .iter()
+            .filter_map(|(path, known)| Token::read(path).map(|new| known.replace_with(new)).err())
+            .collect()
+    }
 }
 
 /// The text of an error that concerns the read-only token.
