@@ -237,6 +237,7 @@ pub const FOUND_ELSEWHERE: &[Canary] = &[
     Canary::ReadIgnoresLocks,
     Canary::ListingIgnoresBalance,
     Canary::BatchOvertakesLocked,
+    Canary::PipelineIgnoresOrder,
     Canary::PreparedAfterAbort,
     Canary::AbortOnTimeout,
     Canary::ResizeForgetsResults,

@@ -373,6 +373,8 @@ canaries! {
     ListingIgnoresBalance = "listing-ignores-balance", "Bailis et al., RAMP transactions: fractured reads";
     /// A batch runs while an earlier one of its node waits for a lock.
     BatchOvertakesLocked = "batch-overtakes-locked", "docs/using/clients.md: commands take effect in the order sent";
+    /// A group runs pipelines as their commits arrive, and not by their positions.
+    PipelineIgnoresOrder = "pipeline-ignores-order", "docs/using/clients.md: commands take effect in the order sent";
     /// A late part gets its locks after recovery has aborted the transaction for lack of it.
     PreparedAfterAbort = "prepared-after-abort", "Taft et al., CockroachDB: parallel commits";
     /// A coordinator aborts although every group may have granted its locks.

@@ -1,5 +1,6 @@
 //! Runs the commands of a batch, of any number of clients, as one transaction across partitions. It takes two
-//! rounds: one for the locks, and one for the commit.
+//! rounds: one for the locks, and one for the commit. The connections whose commands only have to keep their
+//! order share a *pipeline* instead. That takes a third round, but waits for no other pipeline.
 //!
 //! A group's *share* is the commands that it runs and their locks. If some commands must wait for a partition
 //! or for a timed-out transaction, their connections continue in a separate transaction. A `SCOPE` is an
@@ -17,7 +18,7 @@ use quorate_catalog::Class;
 use quorate_core::base::{GroupId, SortedSet};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::batch::{Command, encode};
-use quorate_resp::coordination::{Scoped, locks, unnamed};
+use quorate_resp::coordination::{PartKind, Scoped, locks, unnamed};
 use quorate_resp::{Op, read};
 use std::future::poll_fn;
 use std::ops::Range;
@@ -64,6 +65,18 @@ impl<'a> Item<'a> {
     fn parse(&self) -> (&'a [u8], Command<'a>) {
         let parsed = Scoped::all(self.bytes).next().and_then(|it| Some((it.scope, it.frame.command()?)));
         parsed.expect("an item is a known command")
+    }
+    /// Whether the command must exclude pipelines: it spans groups, is checked before it runs, or uses keys
+    /// that it does not name.
+    fn needs_locks(&self, class: &Class) -> bool {
+        if self.key.is_some() {
+            return false;
+        }
+        let (command, mut needed) = (unnamed(self.parse().1), Vec::new());
+        locks::of_command(command, &mut needed);
+        matches!(command.op, Op::Exec | Op::Watch)
+            || reach(class, &command).is_none_or(|(_, spans_groups)| spans_groups)
+            || needed.iter().any(|lock| locks::UNDECLARED <= *lock)
     }
     fn positions(&self) -> Range<u32> {
         self.position..self.position + 1 + u32::from(self.has_scope)
@@ -146,20 +159,33 @@ impl<'a> Batch<'a> {
     /// Plans the commands. Each comes with its error reply if it has already been refused.
     fn new(
         class: &'a Class,
+        kind: PartKind,
         items: impl Iterator<Item = (Item<'a>, Option<Vec<u8>>)>,
         is_whole: bool,
     ) -> Batch<'a> {
-        let mut request = Request::default();
+        let mut request = Request { kind, ..Request::default() };
         let plan = |(item, error): (_, Option<_>)| {
             (item, error.map_or_else(|| plan(class, &mut request, &item), Plan::Denied))
         };
-        Batch { class, commands: items.map(plan).collect(), request, is_whole }
+        let commands = items.map(plan).collect();
+        if kind == PartKind::Pipeline && !request.shares.is_empty() {
+            request.shares.entry(class.first_group).or_default();
+        }
+        Batch { class, commands, request, is_whole }
+    }
+
+    /// How to go on after these obstacles. A pipeline takes locks rather than wait for a group that would only
+    /// order it.
+    fn next_kind(&self, obstacles: &[Obstacle]) -> PartKind {
+        let only_orders = |obstacle: &Obstacle| self.request.shares[&obstacle.group].count == 0;
+        if obstacles.iter().any(only_orders) { PartKind::Exclusive } else { self.request.kind }
     }
 
     /// Gives the commands that an obstacle has refused their errors. If only some connections must wait, it
     /// moves their commands into a new batch, and returns that.
     fn avoid(&mut self, obstacles: &[Obstacle]) -> Option<Batch<'a>> {
         let (mut waiting, mut all) = (SortedSet::new(), Vec::new());
+        let kind = self.next_kind(obstacles);
         for (item, plan) in std::mem::take(&mut self.commands) {
             let concerns = |Obstacle { group, commands, .. }: &&Obstacle| {
                 plan.pieces().iter().filter(|piece| piece.group == *group).any(|piece| match commands {
@@ -180,11 +206,11 @@ impl<'a> Batch<'a> {
         let (late, others): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|(it, _)| waiting.contains(&it.connection));
         if late.is_empty() || others.is_empty() {
-            *self = Batch::new(self.class, late.into_iter().chain(others), self.is_whole);
+            *self = Batch::new(self.class, kind, late.into_iter().chain(others), self.is_whole);
             return None;
         }
-        *self = Batch::new(self.class, others.into_iter(), false);
-        Some(Batch::new(self.class, late.into_iter(), false))
+        *self = Batch::new(self.class, kind, others.into_iter(), false);
+        Some(Batch::new(self.class, kind, late.into_iter(), false))
     }
 
     /// All replies, from the answers to the commit. Also returns the connections with a command whose reply is unknown.
@@ -299,7 +325,30 @@ async fn run_both(tasks: [Task<'_, Outcome>; 2], job: &Job) {
     .await
 }
 
-pub(super) async fn run(job: &Job, class: &Class, batch: &[u8], contents: Option<&Contents>) -> Outcome {
-    let items = items_of(batch, contents).into_iter().map(|item| (item, None));
-    Batch::new(class, items, true).run(Tries::new(job)).await
+pub(super) async fn run<'a>(
+    job: &'a Job,
+    class: &'a Class,
+    batch: &'a [u8],
+    contents: Option<&Contents>,
+) -> Outcome {
+    let (items, tries) = (items_of(batch, contents), Tries::new(job));
+    let batch = |kind, items: Vec<Item<'a>>, is_whole| {
+        Batch::new(class, kind, items.into_iter().map(|item| (item, None)), is_whole).run(tries)
+    };
+    if !job.runtime.have_level_6(class.groups()) {
+        return batch(PartKind::Exclusive, items, true).await;
+    }
+    let locking =
+        SortedSet::from_iter(items.iter().filter(|it| it.needs_locks(class)).map(|it| it.connection));
+    if locking.is_empty() {
+        return batch(PartKind::Pipeline, items, true).await;
+    }
+    let (exclusive, ordered): (Vec<_>, Vec<_>) =
+        items.into_iter().partition(|it| locking.contains(&it.connection));
+    if ordered.is_empty() {
+        return batch(PartKind::Exclusive, exclusive, true).await;
+    }
+    run_both([batch(PartKind::Pipeline, ordered, false), batch(PartKind::Exclusive, exclusive, false)], job)
+        .await;
+    Outcome::Parts(Vec::new())
 }

@@ -13,10 +13,10 @@ use super::transaction::{TAKEOVER_TIMEOUT, Transaction, is_uncertain, items, sta
 use crate::replies::order::failure_text;
 use bytes::Bytes;
 use quorate_catalog::Class;
-use quorate_core::base::{GroupId, Instant, ReadMode, SortedMap, level};
+use quorate_core::base::{GroupId, Instant, ReadMode, SortedMap};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::coordination::locks::{Locks, UNDECLARED, WHOLE};
-use quorate_resp::coordination::{FROZEN, Id, Message, Part, STUCK, Status, Verb, balance};
+use quorate_resp::coordination::{FROZEN, Id, Message, Part, PartKind, STUCK, Status, Verb, balance};
 use quorate_resp::read;
 use std::time::Duration;
 
@@ -44,19 +44,19 @@ pub(super) struct Request<'a> {
     /// The command from which the transaction's steps are derived, or empty if it has no steps (see
     /// `program`).
     pub program: &'a [u8],
-    pub is_barrier: bool,
+    pub kind: PartKind,
 }
 
 impl Request<'_> {
     /// A request that excludes all other transactions from a class.
     pub fn barrier(class: &Class) -> Request<'static> {
         let whole = |group| (group, Share { locks: vec![WHOLE], ..Share::default() });
-        Request { shares: class.groups().map(whole).collect(), program: &[], is_barrier: true }
+        Request { shares: class.groups().map(whole).collect(), program: &[], kind: PartKind::Barrier }
     }
 
     fn may_write(&self) -> bool {
         let is_write = |lock: &u64| lock & 1 == 1 || *lock == UNDECLARED;
-        !self.is_barrier && self.shares.values().any(|share| share.locks.iter().any(is_write))
+        self.kind != PartKind::Barrier && self.shares.values().any(|share| share.locks.iter().any(is_write))
     }
 }
 
@@ -126,9 +126,10 @@ impl<'j> Tries<'j> {
                 silent
             });
         }
-        let transaction = Transaction::new(runtime, runtime.new_id(), groups.clone());
-        let least =
-            3 * runtime.round_time() + if request.is_barrier { BARRIER_TIMEOUT } else { TAKEOVER_TIMEOUT };
+        let mut transaction = Transaction::new(runtime, runtime.new_id(), groups.clone());
+        transaction.needs_order = request.kind == PartKind::Pipeline;
+        let least = 3 * runtime.round_time()
+            + if request.kind == PartKind::Barrier { BARRIER_TIMEOUT } else { TAKEOVER_TIMEOUT };
         let timeout = TIMEOUT_MAX.min(least * (1 << self.timeouts.min(5)));
         let first = self.first_round(&transaction, request, timeout);
         let answers = self.wait_in_queues(&transaction, first, timeout).await;
@@ -185,15 +186,14 @@ impl<'j> Tries<'j> {
         let groups = &Vec::from_iter(transaction.groups.iter().flat_map(|group| group.0.to_le_bytes()));
         let (message, mut program) =
             (Message { number: 1, ..Message::new(Verb::Enqueue, transaction.id) }, request.program);
-        let (priority, timeout_ms, is_barrier) =
-            (self.priority, timeout.as_millis() as u32, request.is_barrier);
-        let (routes, count) = (transaction.runtime.routes(), request.shares.len());
-        let has_balance = |group| routes.groups.get(group).is_some_and(|it| level::V6 <= it.level.get());
-        let is_counted = request.may_write() && transaction.groups.iter().all(has_balance);
+        let (priority, timeout_ms, kind) = (self.priority, timeout.as_millis() as u32, request.kind);
+        let count = request.shares.len();
+        let is_counted =
+            request.may_write() && transaction.runtime.have_level_6(transaction.groups.iter().copied());
         let amounts = if is_counted { balance::amounts(&transaction.id, count) } else { vec![0; count] };
         let encode = |((group, Share { commands, locks, .. }), amount): ((&GroupId, &Share), u64)| {
             let (locks, program) = (&Locks::new(locks.clone()).encode(), std::mem::take(&mut program));
-            let part = Part { priority, timeout_ms, is_barrier, groups, locks, commands, program, amount };
+            let part = Part { priority, timeout_ms, kind, groups, locks, commands, program, amount };
             (*group, Message { body: &part.encode(), ..message }.encode().into())
         };
         request.shares.iter().zip(amounts).map(encode).collect()

@@ -9,7 +9,7 @@ use crate::shared::transactions::Signal;
 use bytes::Bytes;
 use quorate_core::base::{GroupId, Instant, Latest};
 use quorate_core::wire::hop::{Demand, Failure};
-use quorate_resp::coordination::{Id, Message, Status, Verb};
+use quorate_resp::coordination::{Id, Status, Verb};
 use quorate_resp::read;
 use quorate_runtime::io::driver::NoDoorbell;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ pub fn settle_offline(routes: Latest<Routes>, id: Id, groups: Vec<GroupId>, call
 }
 
 async fn settle(runtime: &Runtime, id: Id, groups: Vec<GroupId>) -> Settlement {
-    let transaction = Transaction::new(runtime, id, groups);
+    let transaction = Transaction::foreign(runtime, id, groups);
     let parts = runtime.ask(transaction.to_all(Verb::Inquire)).await;
     let has_run = |answer| matches!(status(answer), Ok(Status::Running | Status::Committed));
     if !parts.iter().any(has_run) {
@@ -71,10 +71,10 @@ async fn settle(runtime: &Runtime, id: Id, groups: Vec<GroupId>) -> Settlement {
         Some((program, class)) => program::run(&transaction, &class, program).await.is_some(),
         None => true,
     };
+    // The state of the first group may be too old to have ordered a pipeline, or even to have its part.
     runtime.ask(transaction.to_all(Verb::Confirm)).await;
-    let commit =
-        super::runtime::to_all(&transaction.groups, Message { number: 1, ..Message::new(Verb::Commit, id) });
-    is_whole &=
-        runtime.ask(commit).await.iter().all(|it| matches!(status(it), Ok(Status::Ok | Status::Committed)));
+    let order = transaction.order(&mut |_| ()).await.unwrap_or_default();
+    let answers = transaction.finish(if order.is_empty() { &id } else { &order }).await;
+    is_whole &= answers.iter().all(|it| matches!(status(it), Ok(Status::Ok | Status::Committed)));
     if is_whole { Settlement::Finished } else { Settlement::Partial }
 }

@@ -6,7 +6,6 @@
 use super::program;
 use super::runtime::{Runtime, answer_of, integer, to_all};
 use super::transaction::{Transaction, Verdict};
-use bytes::Bytes;
 use quorate_core::base::{GroupId, Instant, ReadMode, SortedMap};
 use quorate_resp::coordination::{Id, Message, Verb, decode_groups};
 use quorate_resp::read;
@@ -96,7 +95,7 @@ pub(super) async fn watch(runtime: Arc<Runtime>) {
 
 /// `is_old` says that the transaction has committed long ago, so that nobody waits for its replies.
 async fn recover(runtime: Arc<Runtime>, id: Id, groups: Vec<GroupId>, is_old: bool) {
-    let (routes, transaction) = (runtime.routes(), Transaction::new(&runtime, id, groups));
+    let (routes, transaction) = (runtime.routes(), Transaction::foreign(&runtime, id, groups));
     let Some(class) = &transaction.groups.first().and_then(|group| routes.router.catalog().whole_of(group.0))
     else {
         return;
@@ -110,12 +109,10 @@ async fn recover(runtime: Arc<Runtime>, id: Id, groups: Vec<GroupId>, is_old: bo
         Verdict::Unknown => {}
         Verdict::Aborted => _ = runtime.ask(transaction.to_all(Verb::Abort)).await,
         Verdict::Committed(program) => {
-            if program.is_empty() || program::run(&transaction, class, &program).await.is_some() {
-                // An enqueued part that was taken over runs only after `Confirm`. A prepared part, which only older logs hold, ignores it.
-                let [confirm, commit] =
-                    [Verb::Confirm, Verb::Commit].map(|verb| Message { number: 1, ..Message::new(verb, id) });
-                let batch = Bytes::from([confirm.encode(), commit.encode()].concat());
-                runtime.ask(transaction.groups.iter().map(|group| (*group, batch.clone())).collect()).await;
+            let has_all_steps =
+                program.is_empty() || program::run(&transaction, class, &program).await.is_some();
+            if has_all_steps && let Ok(order) = transaction.order(&mut |_| ()).await {
+                transaction.finish(&order).await;
             }
         }
     }

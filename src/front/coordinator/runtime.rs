@@ -5,7 +5,7 @@ use crate::outcome::{Outcome, Replies};
 use crate::shared::routes::Routes;
 use crate::shared::transactions::Signal;
 use bytes::Bytes;
-use quorate_core::base::{Body, GroupId, Instant, Latest, NodeId, ReadMode, SortedMap, lock};
+use quorate_core::base::{Body, GroupId, Instant, Latest, NodeId, ReadMode, SortedMap, level, lock};
 use quorate_core::limits::BATCH_BYTES_MAX;
 use quorate_core::wire::hop::{Demand, Failure};
 use quorate_resp::blob::{CHUNK_BYTES, UploadId};
@@ -135,6 +135,11 @@ impl Runtime {
     /// The function that runs a search over several partitions, if the node has set one.
     pub fn scatter(&self) -> Option<Scatter> {
         self.routes().front_ends.transactions().scatter.get().copied()
+    }
+    /// Whether these groups keep balances and order pipelines.
+    pub fn have_level_6(&self, mut groups: impl Iterator<Item = GroupId>) -> bool {
+        let routes = self.routes();
+        groups.all(|group| routes.groups.get(&group).is_some_and(|it| level::V6 <= it.level.get()))
     }
     pub fn now(&self) -> Instant {
         self.state().now

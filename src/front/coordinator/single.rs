@@ -14,7 +14,7 @@ use quorate_core::base::{GroupId, ReadMode, SortedMap, level};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::batch::{Command, encode};
 use quorate_resp::coordination::search::names_index;
-use quorate_resp::coordination::{Scoped, balance, unnamed};
+use quorate_resp::coordination::{PartKind, Scoped, balance, unnamed};
 use quorate_resp::events::PEEK_IDS;
 use quorate_resp::{Op, read};
 
@@ -59,7 +59,7 @@ async fn run_program(job: &Job, class: &Class, (program, command): (&[u8], &Comm
     let routes = job.runtime.routes();
     let can_undo = |group| routes.groups.get(group).is_some_and(|it| level::V6 <= it.level.get());
     let program = &program::encode(program, !command.op.is_read() && shares.keys().all(can_undo));
-    let (request, mut tries) = (Request { shares, program, is_barrier: false }, Tries::new(job));
+    let (request, mut tries) = (Request { shares, program, kind: PartKind::Exclusive }, Tries::new(job));
     loop {
         let transaction = match tries.lock_whole(&request).await {
             Ok(transaction) => transaction,

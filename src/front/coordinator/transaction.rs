@@ -3,7 +3,7 @@
 //! An *enqueued* transaction, one that got its locks from the queues of feature level 5, is committed once
 //! any group has begun to run it. Until then its coordinator may abort it, so a partition that fails
 //! meanwhile leaves no lock behind in the others. A transaction of feature level 4 is committed once all
-//! groups have granted the same attempt.
+//! groups have granted the same attempt. A *pipeline* is committed once its first group has ordered it.
 
 use super::runtime::{Answer, Round, Runtime, answer_of, integer, pause_after, to_all};
 use bytes::Bytes;
@@ -30,6 +30,8 @@ pub(super) struct Transaction<'l> {
     pub runtime: &'l Runtime,
     pub id: Id,
     pub groups: Vec<GroupId>,
+    /// Whether it may be a pipeline, which the first of its groups must order before any runs it.
+    pub needs_order: bool,
     is_committed: AtomicBool,
     /// A message that would commit the transaction has an unknown outcome.
     may_be_committed: AtomicBool,
@@ -61,7 +63,21 @@ pub(super) fn items(answer: &Answer) -> Option<&Bytes> {
 impl<'l> Transaction<'l> {
     pub fn new(runtime: &'l Runtime, id: Id, groups: Vec<GroupId>) -> Transaction<'l> {
         runtime.state().owned.push(id);
-        Transaction { runtime, id, groups, is_committed: false.into(), may_be_committed: false.into() }
+        Transaction {
+            runtime,
+            id,
+            groups,
+            needs_order: false,
+            is_committed: false.into(),
+            may_be_committed: false.into(),
+        }
+    }
+
+    /// A transaction of another coordinator, whose kind is unknown.
+    pub fn foreign(runtime: &'l Runtime, id: Id, groups: Vec<GroupId>) -> Transaction<'l> {
+        let mut transaction = Transaction::new(runtime, id, groups);
+        transaction.needs_order = true;
+        transaction
     }
 
     pub fn to_all(&self, verb: Verb) -> Round {
@@ -163,9 +179,38 @@ impl<'l> Transaction<'l> {
         }
     }
 
+    /// Commits a pipeline, and returns what its `Commit` must carry. That is nothing for other transactions.
+    pub async fn order(&self, progress: Progress<'_>) -> Result<Bytes, Answer> {
+        if !self.needs_order {
+            return Ok(Bytes::new());
+        }
+        let round = to_all(&self.groups[..1], Message::new(Verb::Order, self.id));
+        match self.run(round, &mut |_| progress(&[])).await.remove(0) {
+            Ok((Status::Ok, items)) => Ok(items.slice_ref(read::bulk(&items).unwrap_or_default())),
+            // The group is too old for pipelines, or has forgotten one that has run everywhere.
+            Ok((Status::Gone, _)) if self.is_committed.load(Relaxed) => Ok(Bytes::new()),
+            other => Err(other),
+        }
+    }
+
+    /// Commits a transaction that this node has taken over. The groups record their replies for its coordinator.
+    /// `order` is the result of `order`.
+    pub async fn finish(&self, order: &[u8]) -> Vec<Answer> {
+        // An enqueued part that was taken over runs only after `Confirm`. A prepared part, which only older logs hold, ignores it.
+        let confirm = Message::new(Verb::Confirm, self.id);
+        let commit = Message { number: 1, extra: order, ..Message::new(Verb::Commit, self.id) };
+        let batch = Bytes::from([confirm.encode(), commit.encode()].concat());
+        self.runtime.ask(self.groups.iter().map(|group| (*group, batch.clone())).collect()).await
+    }
+
     /// Runs each group's commands and releases the locks. The items of each answer are the group's replies.
     pub async fn commit(&self, progress: Progress<'_>) -> Vec<Answer> {
-        let answers = self.run(self.to_all(Verb::Commit), progress).await;
+        let order = match self.order(progress).await {
+            Ok(order) => order,
+            Err(answer) => return vec![answer; self.groups.len()],
+        };
+        let commit = Message { extra: &order, ..Message::new(Verb::Commit, self.id) };
+        let answers = self.run(to_all(&self.groups, commit), progress).await;
         let has_ended = |answer| matches!(status(answer), Ok(Status::Ok | Status::Committed | Status::Gone));
         if self.is_committed.load(Relaxed) && answers.iter().all(has_ended) {
             let (forget, mut state) = (Message::new(Verb::Forget, self.id).encode(), self.runtime.state());

@@ -8,10 +8,12 @@
 //! - A transaction is *late* once it has made no progress for its timeout. Any node may then *take it over*
 //!   from its coordinator, and finish it.
 //! - A *barrier* is a part whose locks exclude only other transactions, and not ordinary commands.
+//! - A *pipeline* is a transaction of commands that need only their order. Pipelines do not lock each other
+//!   out. The first group of their class orders them instead.
 //!
 //! ```text
 //! message   OPCODE [verb u8 · id · number u32] [extra] [body]
-//! part      0 [priority u64 · timeout in ms u32 · is barrier u8] [group u32...] [lock u64...] [commands] [program] [amount u64, unless it is 0]
+//! part      0 [priority u64 · timeout in ms u32 · kind u8] [group u32...] [lock u64...] [commands] [program] [amount u64, unless it is 0]
 //! reply     an array of the status and the items
 //! ```
 //! The lowest flag bit of a message says that it is tentative. A batch has either only messages or none.
@@ -94,7 +96,8 @@ pub enum Verb {
     /// Asks for the locks in attempt `number`, below feature level 5. The first attempt has the [`Part`] as its body. The items are the
     /// log's time, and then the index and the error of each refused command.
     Prepare,
-    /// Runs the part's commands and releases its locks. It records the replies if `number` is 1.
+    /// Runs the part's commands and releases its locks. It records the replies if `number` is 1. For a
+    /// pipeline, `extra` is the item of its `Order`.
     Commit,
     /// Removes a part that has not begun to run.
     Abort,
@@ -150,13 +153,17 @@ pub enum Verb {
     Confirm,
     /// A step that drops the writes of all tentative steps, from feature level 6 on.
     Discard,
+    /// Commits a pipeline, and gives it the next position in the order that this group keeps, from feature
+    /// level 6 on. The item has the ids of the pipelines that some group may yet have to run, in that order and
+    /// up to this one. It is empty for any other transaction.
+    Order,
 }
 
 #[rustfmt::skip]
-const VERBS: [Verb; 24] = {
+const VERBS: [Verb; 25] = {
     use Verb::*;
     [Prepare, Commit, Abort, Forget, Inquire, List, Resume, Release, Chunk, Large, Run, Inline, Check, Rehearse, Export, Borrow, Remove,
-     LookUp, Record, Script, Enqueue, Poll, Confirm, Discard]
+     LookUp, Record, Script, Enqueue, Poll, Confirm, Discard, Order]
 };
 
 /// A request to one group. Its [`Verb`] gives the other fields their meaning.
@@ -193,6 +200,18 @@ impl<'a> Message<'a> {
     }
 }
 
+/// Whom the locks of a part exclude. The numbers are stored in logs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum PartKind {
+    /// All other parts and commands.
+    #[default]
+    Exclusive,
+    /// Only other parts. From feature level 6 on, barriers do not exclude each other.
+    Barrier,
+    /// All but the parts of other pipelines, from feature level 6 on.
+    Pipeline,
+}
+
 /// What one group keeps of a transaction until it commits.
 #[derive(Clone, Copy, Debug)]
 pub struct Part<'a> {
@@ -200,9 +219,7 @@ pub struct Part<'a> {
     pub priority: u64,
     /// After this long without progress, other nodes finish the transaction.
     pub timeout_ms: u32,
-    /// Whether the part's locks exclude only other transactions. From feature level 6 on, barriers do not
-    /// exclude each other.
-    pub is_barrier: bool,
+    pub kind: PartKind,
     /// All groups of the transaction.
     pub groups: &'a [u8],
     /// An encoded [`locks::Locks`].
@@ -221,8 +238,7 @@ impl<'a> Part<'a> {
     /// The body of a first [`Verb::Prepare`] or [`Verb::Enqueue`].
     pub fn encode(&self) -> Vec<u8> {
         let header =
-            [&self.priority.to_le_bytes()[..], &self.timeout_ms.to_le_bytes(), &[self.is_barrier.into()]]
-                .concat();
+            [&self.priority.to_le_bytes()[..], &self.timeout_ms.to_le_bytes(), &[self.kind as u8]].concat();
         let args =
             [&header, self.groups, self.locks, self.commands, self.program, &self.amount.to_le_bytes()];
         frame(0, 0, &args[..args.len() - usize::from(self.amount == 0)])
@@ -231,11 +247,12 @@ impl<'a> Part<'a> {
     pub fn decode(bytes: &'a [u8]) -> Option<Part<'a>> {
         let mut args = Frames::new(bytes).next()?.args();
         let mut header = args.next().filter(|header| header.len() == 13)?;
-        let (priority, timeout_ms, is_barrier) =
-            (header.get_u64_le(), header.get_u32_le(), header.get_u8() != 0);
+        let (priority, timeout_ms) = (header.get_u64_le(), header.get_u32_le());
+        let kind =
+            *[PartKind::Exclusive, PartKind::Barrier, PartKind::Pipeline].get(usize::from(header[0]))?;
         let [groups, locks, commands, program] = [args.next()?, args.next()?, args.next()?, args.next()?];
         let amount = args.next().and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
-        Some(Part { priority, timeout_ms, is_barrier, groups, locks, commands, program, amount })
+        Some(Part { priority, timeout_ms, kind, groups, locks, commands, program, amount })
     }
 }
 

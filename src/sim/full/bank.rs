@@ -58,9 +58,18 @@ fn split(value: &str) -> Option<(u64, i64)> {
 impl Bank {
     /// Checks the result of a call, and adds it to the history.
     pub fn answer(&mut self, call: Call, result: Result<Vec<String>, Failure>, ended: u64) {
+        // Each command of a pipeline can fail by itself.
+        if let Ok(replies @ [_, _]) = result.as_deref()
+            && replies.iter().any(|reply| split(reply).is_none())
+        {
+            for (account, reply) in call.accounts.iter().zip(replies) {
+                self.answer(Call { accounts: vec![*account], ..call }, Ok(vec![reply.clone()]), ended);
+            }
+            return;
+        }
         let (accounts, history) =
             self.classes.get_mut(&call.class).expect("the call has opened the accounts");
-        let reply = result.as_ref().map_or("", |replies| &replies[0]);
+        let reply = result.as_ref().map_or_default(|replies| replies.join(" "));
         let Some(values) = reply.split(' ').map(split).collect::<Option<Vec<_>>>() else {
             hold!(
                 ATOMIC,
@@ -107,8 +116,8 @@ impl Bank {
 }
 
 impl World {
-    /// Sends one random command to the accounts of a class: a transfer as a transaction (kinds 0 and 1) or a
-    /// script (2), a write to one account (3), an audit (4), or a read of one account.
+    /// Sends one random command to the accounts of a class: a transfer as a transaction (kind 0), a pipeline
+    /// of writes to two accounts (1), a transfer as a script (2), a write to one account (3), an audit (4), or a read of one account.
     pub(super) fn use_bank(&mut self, class: &Class) {
         let node = self.any_trusted();
         let Some(routes) = self.routes(node) else { return };
@@ -129,11 +138,16 @@ impl World {
         let [batched, single] =
             [Coordination::Batched, Coordination::Single].map(|it| (present.first_group, Some(it)));
         let ((group, coordination), accounts, body) = match kind {
-            0 | 1 => {
+            0 => {
                 let steps =
                     encode(&[&format!("INCRBY {payer} {debit}"), &format!("INCRBY {payee} {credit}")]);
                 (batched, pair.into(), batch::encode(Op::Exec, &[b"", &steps]))
             }
+            1 => (
+                batched,
+                pair.into(),
+                encode(&[&format!("INCRBY {payer} {VERSION}"), &format!("INCRBY {payee} {VERSION}")]),
+            ),
             2 => {
                 (single, pair.into(), encode(&[&format!("EVAL {SCRIPT} 2 {payer} {payee} {debit} {credit}")]))
             }

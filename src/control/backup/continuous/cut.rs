@@ -25,7 +25,7 @@ struct Seen {
     /// The slot and time of the first message.
     first: (u64, u64),
     /// The number and the first slot of each step, in ascending order. The commit counts as the step
-    /// `COMMIT`.
+    /// `COMMIT`, and the ordering of a pipeline as step 0.
     steps: Vec<(u32, u64)>,
     /// The slot at which the part was told to run after a takeover. That needs the other parts, as a step
     /// does, but no step needs it.
@@ -102,6 +102,7 @@ impl Scan {
                 .groups
                 .extend(Part::decode(message.body).into_iter().flat_map(|it| decode_groups(it.groups))),
             Verb::Confirm => _ = seen.confirmed.get_or_insert(slot),
+            Verb::Order => seen.add_step(0, slot),
             Verb::Commit => seen.add_step(COMMIT, slot),
             verb if (Verb::Run..=Verb::Script).contains(&verb) || verb == Verb::Discard => {
                 seen.add_step(message.number, slot)
@@ -149,6 +150,7 @@ fn first_torn_slot(scans: &SortedMap<GroupId, Scan>, scan: &Scan, until: u64) ->
 mod tests {
     use super::*;
     use quorate_core::base::{Body, Slot, Stamp};
+    use quorate_resp::coordination::PartKind;
 
     const UNTIL: u64 = 1_000_000;
 
@@ -170,7 +172,7 @@ mod tests {
         let part = Part {
             priority: 0,
             timeout_ms: 0,
-            is_barrier: false,
+            kind: PartKind::Exclusive,
             groups: &[1, 0, 0, 0, 2, 0, 0, 0],
             locks: &[],
             commands: &[],
@@ -223,6 +225,15 @@ mod tests {
         assert_eq!(cut([&[(Enqueue, 1, -9), (Confirm, 1, -8)], &[(Enqueue, 1, 4)]]), [1, 0]);
         let whole = [(Enqueue, 1, -9), (Commit, 1, -8)];
         assert_eq!(cut([&whole, &[(Enqueue, 1, -9), (Confirm, 1, 1), (Commit, 1, 2)]]), [2, 1]);
+    }
+
+    #[test]
+    fn a_pipeline_that_has_run_is_kept_only_with_its_place_in_the_order() {
+        use Verb::{Commit, Enqueue, Order};
+        let ran = [(Enqueue, 1, -9), (Commit, 1, -7)];
+        assert_eq!(cut([&[(Enqueue, 1, -2), (Order, 1, -1), (Commit, 1, 2)], &ran]), [2, 2]);
+        assert_eq!(cut([&[(Enqueue, 1, -2), (Order, 1, 1), (Commit, 1, 2)], &ran]), [1, 1]);
+        assert_eq!(cut([&[(Enqueue, 1, -9), (Order, 1, -8)], &[(Enqueue, 1, 4)]]), [1, 0]);
     }
 
     #[test]

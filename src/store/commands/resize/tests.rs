@@ -204,7 +204,7 @@ fn fields_expire_in_the_new_group_and_not_in_the_frozen_one() {
 #[test]
 fn a_transaction_that_waits_when_its_group_freezes_gets_no_locks() {
     use quorate_resp::coordination::locks::{Locks, WHOLE, of_key};
-    use quorate_resp::coordination::{Message, Part, Status, Verb};
+    use quorate_resp::coordination::{Message, Part, PartKind, Status, Verb};
     let (mut rig, old) = (Rig::new(1, 1), GroupId(2));
     let send = |rig: &mut Rig, id: u8, verb, body: &[u8]| {
         rig.send(old, &Message { number: 1, body, ..Message::new(verb, [id; 18]) }.encode()).into_bytes()
@@ -214,7 +214,7 @@ fn a_transaction_that_waits_when_its_group_freezes_gets_no_locks() {
     let part = Part {
         priority: 1000,
         timeout_ms: 200,
-        is_barrier: false,
+        kind: PartKind::Exclusive,
         groups,
         locks,
         commands,

@@ -6,10 +6,12 @@
 //! that changes nothing, and whose locks exclude only other transactions.
 //!
 //! `guard` keeps other batches away from locked keys, and `queue` decides who gets a lock next. `tentative`
-//! keeps a transaction atomic when it meets a limit in one of its groups.
+//! keeps a transaction atomic when it meets a limit in one of its groups. `pipeline` orders the transactions
+//! that do not lock each other out.
 
 mod guard;
 mod offline;
+mod pipeline;
 mod queue;
 mod steps;
 mod table;
@@ -116,7 +118,7 @@ impl Keyspace {
         }
         let (has_queue, mut has_changes) = (self.has_queue(), false);
         let last_verb = match self.state.level {
-            level::V6.. => Verb::Discard,
+            level::V6.. => Verb::Order,
             level::V5 => Verb::Confirm,
             _ => Verb::Script,
         };
@@ -142,7 +144,9 @@ impl Keyspace {
         for message in Frames::new(messages).filter_map(|frame| Message::decode(&frame)) {
             match message.verb {
                 Verb::Commit => {
-                    table::part(&self.state, &message.id).into_iter().for_each(|part| each(part.commands))
+                    for id in self.predecessors(&message).iter().chain([&message.id]) {
+                        table::part(&self.state, id).into_iter().for_each(|part| each(part.commands));
+                    }
                 }
                 Verb::Run | Verb::Inline | Verb::Check | Verb::Rehearse => each(message.body),
                 Verb::Enqueue => {
@@ -186,6 +190,10 @@ impl Keyspace {
             Verb::Poll => return self.poll(&id, number),
             Verb::Confirm => self.confirm(id)?,
             Verb::Inquire => return self.inquire(id),
+            Verb::Order => return self.order(id),
+            Verb::Commit if self.parts.open.get(&id).is_some_and(Open::is_pipeline) => {
+                return self.commit_pipeline(message, is_answered);
+            }
             Verb::List => return Some(self.list_parts()),
             Verb::Abort if phase? < Phase::Running => self.parts.delete(&mut self.state, &id),
             Verb::Forget if self.unfinished.contains_key(&id) => {}

@@ -7,7 +7,7 @@
 use super::table::{self, Open, Phase};
 use crate::keyspace::Keyspace;
 use quorate_core::base::GroupId;
-use quorate_resp::coordination::{Id, decode_groups};
+use quorate_resp::coordination::{Id, PartKind, decode_groups};
 
 impl Keyspace {
     /// From now on, the group does not forget these transactions, and keeps their programs beyond the commit. Another group's state
@@ -44,7 +44,8 @@ impl Keyspace {
 
     /// Whether this group's part has not committed, and gets its writes from the steps of a program.
     pub fn awaits_steps(&self, id: &Id) -> bool {
-        table::part(&self.state, id).is_some_and(|part| part.commands.is_empty() && !part.is_barrier)
+        table::part(&self.state, id)
+            .is_some_and(|part| part.commands.is_empty() && part.kind != PartKind::Barrier)
     }
 
     /// Whether this group has the transaction's program. The program is lost if the commit precedes the

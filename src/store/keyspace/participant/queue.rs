@@ -12,7 +12,7 @@ use super::table::{self, Open, Phase};
 use super::{Keyspace, bare};
 use quorate_core::base::{Arrange, level};
 use quorate_resp::coordination::locks::Locks;
-use quorate_resp::coordination::{Id, Status};
+use quorate_resp::coordination::{Id, PartKind, Status};
 
 /// The step under which a refusal is recorded.
 const REFUSAL_STEP: u32 = 0;
@@ -20,9 +20,10 @@ const REFUSAL_STEP: u32 = 0;
 impl Keyspace {
     /// The other parts with locks that exclude those of `own`.
     fn rivals<'a>(&'a self, id: &'a Id, own: &'a Open) -> impl Iterator<Item = (&'a Id, &'a Open)> {
-        let is_shared = own.terms.is_barrier && level::V6 <= self.state.level;
+        let is_shared = own.terms.kind != PartKind::Exclusive && level::V6 <= self.state.level;
         let excludes = move |other: &Open| {
-            !(is_shared && other.terms.is_barrier) && self.is_excluded(own.terms.locks.as_slice(), other)
+            !(is_shared && other.terms.kind == own.terms.kind)
+                && self.is_excluded(own.terms.locks.as_slice(), other)
         };
         self.parts.open.iter().filter(move |(other_id, other)| *other_id != id && excludes(other))
     }
@@ -54,11 +55,12 @@ impl Keyspace {
     }
 
     /// Gives a part its locks, unless its commands would be refused. The locks keep the result of that check
-    /// valid.
+    /// valid. The commands of a pipeline need none, because each may fail by itself.
     fn grant(&mut self, id: &Id, open: &mut Open) {
         let sender = self.state.entry.origin;
         self.state.entry.origin = open.origin.unwrap_or(sender);
-        match self.refusal(id) {
+        let refusal = if open.is_pipeline() { None } else { self.refusal(id) };
+        match refusal {
             Some(reply) => {
                 table::record(&mut self.state, id, REFUSAL_STEP, &reply);
                 open.is_refused = true;
@@ -133,7 +135,7 @@ impl Keyspace {
     /// barrier changes nothing, so the other groups need not agree. If the coordinator returns, it learns of
     /// the loss.
     fn drop_stuck_barriers(&mut self) {
-        let is_stuck = |(_, open): &(&Id, &Open)| open.terms.is_barrier && open.is_stuck(self.state.now);
+        let is_stuck = |(_, open): &(&Id, &Open)| open.is_barrier() && open.is_stuck(self.state.now);
         for id in Vec::from_iter(self.parts.open.iter().filter(is_stuck).map(|(id, _)| *id)) {
             self.parts.delete(&mut self.state, &id);
         }

@@ -8,7 +8,7 @@
 //! `FLUSHALL`, and do not count against the memory quota.
 //!
 //! ```text
-//! PREFIX · h · id                phase u8 · flags u8 · attempt u32 · step u32 · changed u64 · began u64 · origin, if enqueued · group u32...
+//! PREFIX · h · id                phase u8 · flags u8 · attempt u32 · step u32 · changed u64 · began u64 · origin, if enqueued · position u64, if ordered · group u32...
 //! PREFIX · p · id                the part, until it commits
 //! PREFIX · r · id · step u32     a recorded reply; for step 0, the refusal of an enqueued part
 //! PREFIX · d · id · step u32     the writes of a tentative step, until the commit; the step is in big endian
@@ -26,7 +26,7 @@ use bytes::{Buf, BufMut};
 use quorate_core::base::{NodeId, Origin, SortedMap, Stamp};
 use quorate_resp::batch::{Frames, Reader};
 use quorate_resp::coordination::locks::{self, Locks, UNDECLARED, WHOLE};
-use quorate_resp::coordination::{COORDINATOR_BYTES, Id, Part, Status};
+use quorate_resp::coordination::{COORDINATOR_BYTES, Id, Part, PartKind, Status};
 
 /// A part is stuck once it is this far beyond its timeout. Commands then fail instead of waiting for it.
 const STUCK_MS: u64 = 3_000;
@@ -36,6 +36,7 @@ const RESERVED_MS: u64 = 500;
 const IS_TAKEN_OVER: u8 = 1;
 const IS_ENQUEUED: u8 = 2;
 const IS_REFUSED: u8 = 4;
+const IS_ORDERED: u8 = 8;
 
 const HEADER: u8 = b'h';
 const PART: u8 = b'p';
@@ -71,6 +72,8 @@ pub(super) struct Open {
     pub changed: Stamp,
     /// The time that all its steps see, so that no key expires between them.
     pub began: Stamp,
+    /// The position of a pipeline, in the group that has ordered it (`pipeline`).
+    pub position: Option<u64>,
     /// The encoded ids of all groups of the transaction.
     pub groups: Vec<u8>,
     pub terms: Terms,
@@ -82,8 +85,7 @@ pub(super) struct Terms {
     /// The part with the lower number is older, and gets a contested lock.
     pub priority: u64,
     pub timeout_ms: u32,
-    /// Whether the part changes nothing, and its locks exclude only other transactions.
-    pub is_barrier: bool,
+    pub kind: PartKind,
     pub locks: Locks,
 }
 
@@ -179,8 +181,8 @@ pub(super) fn fence(state: &mut State, id: &Id) {
 }
 
 impl Terms {
-    fn of(Part { priority, timeout_ms, is_barrier, locks, .. }: Part<'_>) -> Terms {
-        Terms { priority, timeout_ms, is_barrier, locks: Locks::decode(locks) }
+    fn of(Part { priority, timeout_ms, kind, locks, .. }: Part<'_>) -> Terms {
+        Terms { priority, timeout_ms, kind, locks: Locks::decode(locks) }
     }
 
     /// Loads the part's terms. Its locks also include the undeclared keys that a script has written
@@ -210,7 +212,9 @@ impl Open {
         let (mut header, mut groups) = get(state, HEADER, id)?.split_at_checked(26)?;
         let (phase, flags) = (header.get_u8(), header.get_u8());
         let origin = groups.split_off(..if flags & IS_ENQUEUED == 0 { 0 } else { 10 })?;
+        let position = if flags & IS_ORDERED == 0 { None } else { Some(groups.try_get_u64_le().ok()?) };
         Some(Open {
+            position,
             phase: *[Waiting, Locked, Running, Committed].get(usize::from(phase))?,
             is_taken_over: flags & IS_TAKEN_OVER != 0,
             origin: origin.split_first_chunk().map(|([node, lane], mut boot)| Origin {
@@ -245,9 +249,19 @@ impl Open {
         self.phase == Phase::Locked && self.is_taken_over && self.origin.is_some()
     }
 
-    /// The time that the part's steps see, while it is running.
+    pub fn is_barrier(&self) -> bool {
+        self.terms.kind == PartKind::Barrier
+    }
+
+    /// Whether this is the part of a pipeline, and has yet to run.
+    pub fn is_pipeline(&self) -> bool {
+        self.terms.kind == PartKind::Pipeline
+    }
+
+    /// The time that the part's steps see, while it is running. A pipeline has no steps, and must not see an
+    /// earlier time than the one that has used its keys before it.
     pub fn frozen_time(&self) -> Option<Stamp> {
-        (self.phase == Phase::Running).then_some(self.began)
+        (self.phase == Phase::Running && !self.is_pipeline()).then_some(self.began)
     }
 
     /// Whether the coordinator has been silent for so long that other nodes may take the transaction over.
@@ -297,10 +311,11 @@ impl Parts {
     }
 
     pub(super) fn save(&mut self, state: &mut State, id: Id, open: Open) {
-        let mut value = Vec::with_capacity(36 + open.groups.len());
+        let mut value = Vec::with_capacity(44 + open.groups.len());
         let flags = u8::from(open.is_taken_over) * IS_TAKEN_OVER
             + u8::from(open.origin.is_some()) * IS_ENQUEUED
-            + u8::from(open.is_refused) * IS_REFUSED;
+            + u8::from(open.is_refused) * IS_REFUSED
+            + u8::from(open.position.is_some()) * IS_ORDERED;
         value.put_slice(&[open.phase as u8, flags]);
         value.put_u32_le(open.attempt);
         value.put_u32_le(open.step);
@@ -310,6 +325,7 @@ impl Parts {
             value.put_slice(&[node.0, lane]);
             value.put_u64_le(boot);
         }
+        open.position.into_iter().for_each(|position| value.put_u64_le(position));
         value.put_slice(&open.groups);
         put(state, HEADER, &id, &value);
         self.open.insert(id, open);
@@ -343,7 +359,7 @@ impl Parts {
 
     /// The parts whose locks commands must respect.
     pub(super) fn holders(&self) -> impl Iterator<Item = &Open> {
-        self.open.values().filter(|open| open.holds_locks() && !open.terms.is_barrier)
+        self.open.values().filter(|open| open.holds_locks() && !open.is_barrier())
     }
 
     /// Whether the batches of a node wait for one of these locks, since before `priority`.

@@ -14,7 +14,7 @@ use quorate_core::base::{Stamp, level};
 use quorate_resp::Op;
 use quorate_resp::batch::Frames;
 use quorate_resp::coordination::locks::{Locks, of_key};
-use quorate_resp::coordination::{LOCKED, Message, Part, Status, Verb, frame};
+use quorate_resp::coordination::{LOCKED, Message, Part, PartKind, Status, Verb, frame};
 
 fn batch(line: &str) -> Vec<u8> {
     let mut body = Vec::new();
@@ -33,8 +33,17 @@ fn send(store: &mut Store, ms: u64, (id, verb, number): (u8, Verb, u32), body: &
 fn part(key: &str, commands: &[u8]) -> Vec<u8> {
     let (groups, locks) =
         (&[1, 0, 0, 0, 2, 0, 0, 0], &Locks::new(vec![of_key(key.as_bytes(), true)]).encode());
-    Part { priority: 7, timeout_ms: 200, is_barrier: false, groups, locks, commands, program: &[], amount: 0 }
-        .encode()
+    Part {
+        priority: 7,
+        timeout_ms: 200,
+        kind: PartKind::Exclusive,
+        groups,
+        locks,
+        commands,
+        program: &[],
+        amount: 0,
+    }
+    .encode()
 }
 
 /// Transaction 1 has incremented `a` at 1000 ms. That key and `other` expire at 1050 ms.

@@ -156,7 +156,7 @@ fn contending_clients_all_finish_without_an_error() {
 }
 
 #[test]
-fn pipelines_that_share_a_key_take_two_entries_in_each_group_and_overlap() {
+fn pipelines_that_share_a_key_take_five_entries_in_two_groups_and_overlap() {
     let mut cluster = Cluster::new(3, 4);
     let clients = Vec::from_iter((0..6).map(|at| cluster.connect(at % 3)));
     clients.iter().for_each(|client| _ = cluster.ask(*client, "GET b; GET a; GET b"));
@@ -177,5 +177,64 @@ fn pipelines_that_share_a_key_take_two_entries_in_each_group_and_overlap() {
     let mut replies = Vec::from_iter(clients.iter().map(|client| cluster.wait(*client, 2)));
     replies.sort();
     assert_eq!(replies, Vec::from_iter((1..=6).map(|count| format!(":{count} :{count}"))));
-    assert_eq!(cluster.entries, 6 * 2 * 2);
+    assert_eq!(cluster.entries, 6 * 5);
+}
+
+/// Clients whose next pipelines go to the coordinator, because their last ones went to several partitions.
+fn three_with_pipelines(level: u64) -> (Cluster, [Client; 3]) {
+    let (mut cluster, clients) = three(level);
+    for client in clients {
+        cluster.ask(client, "GET b; GET a; GET b");
+    }
+    cluster.run_for(200);
+    (cluster, clients)
+}
+
+#[test]
+fn a_pipeline_waits_for_no_other_and_runs_after_those_that_were_ordered_before_it() {
+    assert_detects_canary(Canary::PipelineIgnoresOrder, ":2 :2 / :1 :1", &[level::NEWEST], |level| {
+        let (mut cluster, [first, second, third]) = three_with_pipelines(level);
+        // The first is ordered and reaches only `d`. The third is never ordered.
+        cluster.send(first, "INCR c; INCR d");
+        cluster.send(third, "INCR c; INCR d");
+        cluster.run_for(1);
+        cluster.stalled = vec![(2, 1)];
+        cluster.run_for(1);
+        cluster.stalled.push((0, 2));
+        let began = cluster.now_ms;
+        let overtaking = cluster.ask(second, "INCR d; INCR c");
+        assert!(cluster.now_ms < began + 10);
+        cluster.stalled.clear();
+        let replies = format!("{overtaking} / {}", cluster.wait(first, 2));
+        assert_eq!(cluster.wait(third, 2), ":3 :3");
+        cluster.check();
+        replies
+    });
+}
+
+#[test]
+fn a_pipeline_keeps_its_order_wherever_its_coordinator_stops() {
+    for (rounds, late) in (0..5).flat_map(|rounds| [1, 2, 3].map(|late| (rounds, late))) {
+        let (mut cluster, [first, second, third]) = three_with_pipelines(level::NEWEST);
+        cluster.send(first, "APPEND c 1; APPEND d 1");
+        cluster.run_for(rounds);
+        cluster.stalled = vec![(0, late)];
+        cluster.run_for(1);
+        cluster.stalled = (1..=4).map(|group| (0, group)).collect();
+        cluster.ask(second, "APPEND d 2; APPEND c 2");
+        let seen = [cluster.ask(third, "GET d"), cluster.ask(third, "GET c")];
+        assert!(seen[0] == seen[1] && seen[0].contains('2'), "{rounds} {late}: {seen:?}");
+        cluster.stalled.clear();
+        let reply = cluster.wait(first, 2);
+        assert!([":1 :1", ":2 :2"].contains(&&*reply), "{rounds} {late}: {reply}");
+        assert_eq!(cluster.ask(third, "STRLEN c; STRLEN d"), ":2 :2");
+        cluster.check();
+    }
+}
+
+#[test]
+fn a_pipeline_does_without_a_first_partition_that_is_down() {
+    let (mut cluster, [first, ..]) = three_with_pipelines(level::NEWEST);
+    cluster.stalled = vec![(0, 1)];
+    assert_eq!(cluster.ask(first, "INCR c; INCR d"), ":1 :1");
 }

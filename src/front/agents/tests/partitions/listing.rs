@@ -8,7 +8,7 @@
 use super::faults::assert_detects_canary;
 use super::*;
 use quorate_core::base::canary::Canary;
-use quorate_resp::coordination::{Message, Part, Verb};
+use quorate_resp::coordination::{Message, Part, PartKind, Verb};
 
 const RENAMES: [&str; 2] = ["RENAME a b", "RENAME b a"];
 const SEARCH: &str = "FT.SEARCH i * NOCONTENT";
@@ -98,8 +98,16 @@ fn a_listing_that_meets_no_commit_adds_no_entry() {
 fn a_lasting_imbalance_costs_a_node_only_its_first_listing() {
     let (mut cluster, [first, ..]) = with_one_document();
     let (groups, locks, commands, program) = (&[2, 0, 0, 0], &[], &[], &[]);
-    let part =
-        Part { priority: 0, timeout_ms: 200, is_barrier: false, groups, locks, commands, program, amount: 7 };
+    let part = Part {
+        priority: 0,
+        timeout_ms: 200,
+        kind: PartKind::Exclusive,
+        groups,
+        locks,
+        commands,
+        program,
+        amount: 7,
+    };
     for verb in [Verb::Enqueue, Verb::Commit, Verb::Forget] {
         let message = Message { body: &part.encode(), ..Message::new(verb, [9; 18]) }.encode();
         cluster.apply((2, 2), Body::new(message.into()), &mut Replies::default());
