@@ -4,7 +4,7 @@
 
 use super::error::LoadError;
 use quorate_runtime::config::knobs::{Kind, Knob};
-use quorate_runtime::config::{Backend, Layers, Origin};
+use quorate_runtime::config::{Backend, Layers, Origin, default_cluster_port};
 use quorate_runtime::io::backend;
 use quorate_runtime::io::process;
 use quorate_runtime::io::wait;
@@ -21,9 +21,11 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Whether the client, peer and admin ports that `init --base-port` assigns are free now.
+/// Whether the ports that `init --base-port` assigns are free now.
 pub fn are_ports_free(base: u16, nodes: u16) -> bool {
-    let mut ports = (1..=nodes).flat_map(|node| [0, 100, 200].map(|offset| base + offset + node));
+    let mut ports = (1..=nodes).flat_map(|node| {
+        [base + node, base + 100 + node, base + 200 + node, default_cluster_port(base + node)]
+    });
     ports.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
 }
 
@@ -77,7 +79,8 @@ fn foreign_variables(config: &Path) -> Vec<String> {
         return Vec::new();
     }
     let is_of_one_node = |knob: &&Knob| {
-        knob.kind == Kind::Address || ["node.id", "node.dir", "node.key_file"].contains(&knob.key)
+        knob.kind == Kind::Address
+            || ["node.id", "node.dir", "node.key_file", "client.cluster_port"].contains(&knob.key)
     };
     let variable = |knob: &Knob| match &layers.settings.get(knob.key)?.origin {
         Origin::Environment(name) => Some(name.clone()),

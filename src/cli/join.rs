@@ -263,6 +263,9 @@ impl Newcomer {
     fn toml(&self, key: &SecretKey) -> String {
         let (Resolved { cluster, client, .. }, node) = (&self.group, &self.node);
         let mut sections = inherit::sections(&self.layers);
+        if client.cluster_port.is_some() {
+            *sections.entry("client").or_default() += &node.cluster_port_line();
+        }
         if client.password.is_some() {
             *sections.entry("client").or_default() += "password_file = \"client.password\"\n";
         }
@@ -374,7 +377,14 @@ mod tests {
         let layers = Layers::from_file(of).unwrap();
         let (old, new) =
             (layers.resolve().unwrap(), Layers::from_file(&node.config).unwrap().resolve().unwrap());
-        assert_eq!(new.client, config::Client { listen: "127.0.0.1:9338".into(), ..old.client.clone() });
+        assert_eq!(
+            new.client,
+            config::Client {
+                listen: "127.0.0.1:9338".into(),
+                cluster_port: Some(19338),
+                ..old.client.clone()
+            }
+        );
         assert!(new.raft == old.raft && !new.peer.encrypt && !new.admin.open_reads);
         assert_eq!(new.log.segment_bytes, 8 << 20);
         assert!(!std::fs::read_to_string(&node.config).unwrap().contains("hunter2"));

@@ -46,6 +46,7 @@ pub(super) fn examine(config: &Resolved) -> Findings {
         data(config, &mut notes),
         addresses(config, &mut notes),
         listener("client.listen", &config.client.listen),
+        config.client.cluster_listen().map_or(Ok(()), |address| listener("client.cluster_port", &address)),
         listener("peer.listen", &config.peer.listen),
         listener("admin.listen", &config.admin.listen),
         service::check_io_uring(config.io.backend).map_err(|error| error.to_string()),

@@ -21,6 +21,8 @@ pub enum Passwordless {
 pub struct Options {
     /// `host:port`, or a path (Unix socket).
     pub address: String,
+    /// The port for Redis Cluster clients, on the host of `address`.
+    pub cluster_port: Option<u16>,
     /// The password of the user `default`; none for an open port.
     pub password: Option<String>,
     /// Who may log in as a user without a password.
@@ -66,8 +68,7 @@ pub struct Options {
     /// Reads go through the log like writes, so that every replica answers them. With `Take::routing`, each
     /// group decides this itself.
     pub reads_in_log: bool,
-    /// `CLUSTER` names one master for all partitions. Every node answers `DBSIZE`, `KEYS` and `SCAN` for the whole cluster, and cannot
-    /// tell whether its client also asks the other masters.
+    /// `CLUSTER` names one master for all partitions.
     pub single_master: bool,
     /// Further service names for Sentinel clients, each with its class.
     pub sentinel_names: Vec<(String, String)>,
@@ -78,6 +79,7 @@ impl Options {
     pub fn at(address: &str) -> Options {
         Options {
             address: address.to_string(),
+            cluster_port: None,
             password: None,
             passwordless: Passwordless::Anyone,
             limits: Limits { args_max: 1 << 16, bulk_bytes_max: 8 << 20, command_bytes_max: 16 << 20 },

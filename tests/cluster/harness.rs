@@ -584,7 +584,8 @@ pub fn free_base(count: u16) -> u16 {
     loop {
         let base = 10_000 + (first + NEXT_BASE.fetch_add(1, Ordering::Relaxed) % 88) % 88 * 250;
         // A test may add nodes later.
-        if !lock(&TAKEN_BASES).contains(&base) && launch::are_ports_free(base, count + 8) {
+        let shares_cluster_ports = |taken: &u16| taken.abs_diff(base).is_multiple_of(10_000);
+        if !lock(&TAKEN_BASES).iter().any(shares_cluster_ports) && launch::are_ports_free(base, count + 8) {
             return base;
         }
     }

@@ -5,7 +5,7 @@ use super::{InitArgs, Layout};
 use crate::bundle;
 use crate::exit::Failure;
 use crate::files::NodeLayout;
-use quorate_runtime::config::{address, is_local};
+use quorate_runtime::config::{address, default_cluster_port, is_local};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ pub(crate) fn names(args: &InitArgs, first_id: u8) -> Result<Vec<String>, Failur
         let client = usize::from(args.base_port) + id;
         match host.port {
             Some(port) if usize::from(port) != client => Err(Failure::usage(format!(
-                "--hosts gives {} the port {port}, but a node needs three ports, which follow from --base-port: node {id} \
+                "--hosts gives {} the port {port}, but a node needs several ports, which follow from --base-port: node {id} \
                  gets {client} (clients), {} (peers) and {} (admin); leave out the port and use --base-port, or edit the \
                  addresses in the configuration files afterwards",
                 host.name,
@@ -101,6 +101,14 @@ pub(super) fn layouts(
 
 fn port(address: &str) -> &str {
     address.rsplit(':').next().unwrap_or_default()
+}
+
+impl NodeLayout {
+    /// The line of the node's configuration that sets its cluster port. A node on a Unix socket has none.
+    pub(crate) fn cluster_port_line(&self) -> String {
+        let port = port(&self.client).parse().map(default_cluster_port);
+        port.map_or_default(|port| format!("cluster_port = {port}\n"))
+    }
 }
 
 fn take_ports(node: &mut NodeLayout, from: [&str; 3]) {

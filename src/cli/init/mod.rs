@@ -35,7 +35,7 @@ pub struct InitArgs {
     /// Number of nodes, 1 to 63; with --hosts, the number of hosts
     #[arg(long, default_value_t = 5)]
     pub nodes: usize,
-    /// Node K listens on P+K (clients), P+100+K (peers) and P+200+K (admin endpoint); with --join the default is the cluster's
+    /// Node K listens on P+K (clients), P+100+K (peers), P+200+K (admin endpoint) and P+10000+K (Cluster clients; P-10000+K if that would exceed 32767); with --join the default is the cluster's
     #[arg(long, value_name = "P", default_value_t = 7000)]
     pub base_port: u16,
     /// One host name or IP address per node, in id order, separated by commas or spaces [default: all on 127.0.0.1]
@@ -514,9 +514,8 @@ impl Plan {
         // Nodes that are pinned to the same cores would only wait for each other.
         let pin = if self.shares_its_host(node) { "pin = false\n" } else { "" };
         text += &format!("[placement]\n{cores}{pin}\n");
-        if self.has_password() {
-            text += "[client]\npassword_file = \"client.password\"\n\n";
-        }
+        let password = if self.has_password() { "password_file = \"client.password\"\n" } else { "" };
+        text += &format!("[client]\n{}{password}\n", node.cluster_port_line());
         text += &format!("[cluster]\nid = \"{}\"\n", self.layout.cluster);
         text += &format!("initial_level = {}\n", quorate_core::base::level::NEWEST);
         text += self.security.cluster_toml();

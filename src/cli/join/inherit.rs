@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// Whether `init --join` generates the new node's own value for this setting.
 fn is_rewritten(knob: &Knob) -> bool {
     let is_identity = ["node.", "cluster.", "tls."].iter().any(|section| knob.key.starts_with(section));
-    is_identity || knob.kind == Kind::Path || knob.key == "client.password"
+    is_identity || knob.kind == Kind::Path || ["client.password", "client.cluster_port"].contains(&knob.key)
 }
 
 /// Whether a copy could be wrong on another host, or would put a secret into a file that everybody may read.

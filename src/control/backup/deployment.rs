@@ -46,7 +46,9 @@ pub struct Deployment {
 /// Whether a setting carries over to a new cluster. Identities, files, secrets and the layout of the groups
 /// are created afresh.
 fn is_kept(key: &str) -> bool {
-    let is_new = ["node.id", "node.shards", "group.protocol", "group.f", "store.maxmemory"].contains(&key);
+    let is_new =
+        ["node.id", "node.shards", "client.cluster_port", "group.protocol", "group.f", "store.maxmemory"]
+            .contains(&key);
     let is_plain = knobs::find(key).is_some_and(|knob| !knob.secret && knob.kind != Kind::Path);
     is_plain && !is_new && !key.starts_with("cluster.")
 }

@@ -247,12 +247,13 @@ impl Merge {
     /// The cursor that `SCAN` returns. `has_new_routes` means that the catalog has changed since `step` was
     /// planned.
     fn cursor(&self, step: &Step, has_new_routes: bool) -> u64 {
-        match step.groups.get(self.done) {
+        let cursor = match step.groups.get(self.done) {
             Some(group) if *group == step.from || !has_new_routes => scan::cursor(*group, self.within),
             None if !has_new_routes => step.after,
             // The step may have passed a group that this node did not know yet.
             _ => step.again,
-        }
+        };
+        if cursor == 0 { 0 } else { cursor | step.tag }
     }
 }
 

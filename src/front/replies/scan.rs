@@ -8,6 +8,10 @@
 //! A *step* is one call of `SCAN`. The *routes* are this node's copy of the catalog, which may lag. Before a
 //! scan ends, or passes a group that is not active here, it therefore reads from group 1, which holds the
 //! catalog. If the routes have changed by then, the scan repeats the step (`span`).
+//!
+//! On the cluster port a scan visits only the node's own groups. Its cursors then carry a *tag*, which is a
+//! hash of the masters. If those change, the scan begins again and visits all groups, because the client may
+//! already have finished the node that a partition has moved to.
 
 use crate::arguments::Args;
 use crate::shared::routes::Routes;
@@ -19,6 +23,26 @@ use quorate_resp::glob::literal_prefix;
 /// The number of groups that one call of `SCAN` visits.
 const GROUPS_MAX: usize = 32;
 const COUNT_DEFAULT: u64 = 10;
+
+/// A tag has the 11 bits of a cursor from this one on. The highest stays clear for clients with signed cursors.
+const TAG_SHIFT: u32 = 52;
+const TAGS: u64 = 1 << 11;
+
+/// The groups that a scan on the cluster port is to visit, and a hash of all masters.
+pub(crate) type Share<'a> = (&'a dyn Fn(GroupId) -> bool, u64);
+
+/// Returns the cursor without its tag, and the tag of the next one. That is 0 if the scan is to visit all groups.
+fn untag(routes: &Routes, sent: u64, share: Option<Share<'_>>) -> (u64, u64) {
+    if cursor(routes.router.catalog().next_group, 0) >> TAG_SHIFT != 0 {
+        return (sent, 0);
+    }
+    let tag = share.map_or(0, |(_, masters)| (1 + masters % (TAGS - 1)) << TAG_SHIFT);
+    match sent >> TAG_SHIFT << TAG_SHIFT {
+        0 if sent != 0 => (sent, 0),
+        old if sent == 0 || old == tag => (sent - old, tag),
+        _ => (0, 0),
+    }
+}
 
 /// The cursor that continues in `group`, at that group's cursor `within`.
 pub(crate) fn cursor(group: GroupId, within: u32) -> u64 {
@@ -80,12 +104,15 @@ pub(crate) struct Step {
     pub again: u64,
     /// Whether the step includes an extra read from group 1, to check that this node's routes are current.
     pub confirms: bool,
+    /// What to add to the next cursor, unless that ends the scan.
+    pub tag: u64,
 }
 
 impl Step {
     /// Plans a `SCAN` with a valid cursor.
-    pub fn new(routes: &Routes, args: Args) -> Step {
-        let sent = parse_cursor(args.at(1)).unwrap_or(0);
+    pub fn new(routes: &Routes, args: Args, share: Option<Share<'_>>) -> Step {
+        let (sent, tag) = untag(routes, parse_cursor(args.at(1)).unwrap_or(0), share);
+        let is_visited = |group: &GroupId| tag == 0 || share.is_some_and(|(is_own, _)| is_own(*group));
         let from = GroupId(((sent >> 32) as u32).saturating_add(GROUP_ONE.0));
         let prefix = prefix(Op::Scan, args);
         let mut wanted = option(args, "COUNT").and_then(parse_cursor).unwrap_or(COUNT_DEFAULT).max(1);
@@ -95,7 +122,7 @@ impl Step {
                 skips = true;
                 continue;
             }
-            for group in (class.first_group.max(from).0..class.ids().end).map(GroupId) {
+            for group in (class.first_group.max(from).0..class.ids().end).map(GroupId).filter(is_visited) {
                 if wanted == 0 || groups.len() == GROUPS_MAX {
                     after = cursor(group, 0);
                     break 'classes;
@@ -119,6 +146,7 @@ impl Step {
             again: if from == GROUP_ONE { cursor(GroupId(GROUP_ONE.0 + 1), 0) } else { sent },
             confirms: is_in_doubt && groups.first() != Some(&GROUP_ONE),
             groups,
+            tag,
         }
     }
 }

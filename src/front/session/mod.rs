@@ -23,6 +23,7 @@ mod pause;
 mod retries;
 pub(crate) mod route;
 mod setup;
+pub(crate) mod slots;
 pub(crate) mod span;
 mod state;
 mod submit;
@@ -125,6 +126,8 @@ pub(super) struct Session {
     pub fairness: Fairness,
     /// Whether it has a subscription.
     pub is_subscriber: bool,
+    /// Set on the cluster port.
+    pub cluster_client: Option<slots::ClusterClient>,
 }
 
 /// The connection's command counts at the start of a run. They show whether a command must wait for earlier
@@ -159,6 +162,7 @@ impl Session {
             fallback: Fallback::default(),
             fairness: Fairness::default(),
             is_subscriber: false,
+            cluster_client: None,
         }
     }
 
@@ -444,6 +448,11 @@ impl Session {
             }
             Target::Refused(error) => return self.refuse(context, command, error),
         };
+        if self.cluster_client.is_some()
+            && let Some(error) = self.redirection(context, handle, op, args)
+        {
+            return self.refuse(context, command, &error);
+        }
         if let Some(error) = context.refusal(handle, command, op) {
             return self.refuse(context, command, &error);
         }

@@ -13,6 +13,7 @@
 //! the repetition, a class that allows transactions across partitions is read through the coordinator, which
 //! excludes them meanwhile.
 
+use super::slots::OwnGroups;
 use super::{CommandCounts, Refusal, Session, SessionContext, Stop, Submission, Taken};
 use crate::arguments::Args;
 use crate::batching::destination::Coordination;
@@ -54,6 +55,8 @@ pub(crate) struct Span {
     work: Work,
     /// The routes by which `work` was planned.
     routes: Arc<Routes>,
+    /// The groups to which a listing on the cluster port is confined.
+    own: Option<OwnGroups>,
     /// The client wants no reply (`CLIENT REPLY`).
     is_silent: bool,
     /// A group was left out because it is down.
@@ -80,14 +83,18 @@ enum Work {
 }
 
 impl Work {
-    fn new(routes: &Routes, op: Op, args: Args, random: &mut Prng) -> Work {
+    fn new(routes: &Routes, op: Op, args: Args, own: Option<&OwnGroups>, random: &mut Prng) -> Work {
         match op {
             Op::Mget | Op::Exists | Op::Touch => {
                 let mut keys: Vec<_> = args.from(1).map(|key| routes.router.group_of(key)).zip(0..).collect();
                 keys.sort_unstable();
                 Work::Keys { keys, next: 0 }
             }
-            Op::Scan => Work::Scan { step: Step::new(routes, args), next: 0 },
+            Op::Scan => {
+                let is_own = |group| own.is_some_and(|own| own.contains(group));
+                let share = own.map(|own| (&is_own as _, own.fingerprint));
+                Work::Scan { step: Step::new(routes, args, share), next: 0 }
+            }
             Op::Randomkey => Work::Draw(Some(draw(routes, random))),
             _ => Work::groups(routes, None, op, args),
         }
@@ -220,7 +227,9 @@ impl Session {
         if let Some(error) = refused_flush(context, &routes, (command, op), args) {
             return self.refuse(context, command, &error);
         }
-        let work = Work::new(&routes, op, args, &mut context.random);
+        let is_confined = self.cluster_client.is_some() && matches!(op, Op::Scan | Op::Keys | Op::Dbsize);
+        let own = if is_confined { OwnGroups::of(context) } else { None };
+        let work = Work::new(&routes, op, args, own.as_ref(), &mut context.random);
         context.flush_replies();
         context.plans.push(Plan::Span(SpanPlan::begin(op, needs_every_group(op, args))));
         let (is_silent, start) = (self.output.is_silent(), self.output.planned);
@@ -229,6 +238,7 @@ impl Session {
             op,
             work,
             routes,
+            own,
             is_silent,
             has_skipped: false,
             repeats: 0,
@@ -294,6 +304,11 @@ impl Session {
             let routes = context.groups.routes().expect("a span has routes");
             let unanswered = self.output.planned - counts.answered.max(span.start);
             match (span.work.next(), &span.work) {
+                (Some(group), Work::Groups(_))
+                    if span.own.as_ref().is_some_and(|own| !own.contains(group)) =>
+                {
+                    span.work.advance(group)
+                }
                 (Some(_), _) if PARTS_MAX <= unanswered => {
                     span.resume_at = self.output.planned - PARTS_MAX / 2;
                     return Err(Refusal::Wait(Stop::Waiting));
@@ -342,6 +357,7 @@ impl Session {
         let (routes, prefix) = (&span.routes, scan::prefix(span.op, args));
         let classes = scan::classes(routes, &prefix).map(|class| class.first_group);
         balance::can_report(span.op)
+            && span.own.is_none()
             && span.start < self.output.planned
             && !routes.front_ends.transactions().is_balanced(self.flow.balance(), classes)
             && !canary::on(Canary::ListingIgnoresBalance)

@@ -10,7 +10,8 @@ use super::transactions::Transactions;
 use crate::{Hub, Users};
 use quorate_catalog::shards::ShardMap;
 use quorate_consensus::merging::Replication;
-use quorate_core::base::{GroupId, Latest, SharedCounter, SortedMap, lock};
+use quorate_core::base::{GroupId, Latest, NodeId, SharedCounter, SortedMap, lock};
+use quorate_core::limits::NODES_MAX;
 use quorate_learn::detect::Activity;
 use std::sync::{Arc, Mutex, Weak};
 
@@ -50,6 +51,8 @@ pub struct FrontEnds {
     pub(crate) cursors: Arc<Mutex<super::cursors::Cursors>>,
     split_state: Arc<SplitState>,
     discovery: Arc<Discovery>,
+    /// The cluster port that each peer has announced, by its position; 0 for none.
+    cluster_ports: Arc<[SharedCounter]>,
     transactions: Arc<Transactions>,
     /// What the replicas of eventual groups publish.
     replications: Arc<Mutex<SortedMap<GroupId, Weak<Mutex<Replication>>>>>,
@@ -101,9 +104,18 @@ impl FrontEnds {
             census: Arc::new(Census::new(count)),
             split_state: Arc::default(),
             discovery: Arc::default(),
+            cluster_ports: (0..=NODES_MAX).map(|_| SharedCounter::default()).collect(),
             transactions: Arc::default(),
             replications: Arc::default(),
         }
+    }
+
+    /// Records the cluster port that a peer has announced; 0 for none.
+    pub fn set_cluster_port(&self, node: NodeId, port: u16) {
+        self.cluster_ports.get(usize::from(node.0)).into_iter().for_each(|it| it.set(port.into()));
+    }
+    pub(crate) fn cluster_port(&self, node: NodeId) -> Option<u16> {
+        Some(self.cluster_ports.get(usize::from(node.0))?.get() as u16).filter(|port| *port != 0)
     }
 
     /// The shard of each group.

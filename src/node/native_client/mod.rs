@@ -244,6 +244,7 @@ impl NativeClientSetup {
             address: self.listen.clone(),
             passwordless: wiring::passwordless(config, &self.listen),
             reads_in_log: !config.group.fast_reads,
+            cluster_port: None,
             ..wiring::client_options(config)
         };
         let take = Take::new(

@@ -32,10 +32,12 @@ pub enum Topic {
     Backup = 6,
     /// The numbers of subscribers. The replica agent consumes them.
     Subscriptions = 7,
+    /// A node's cluster port, and the partitions that it leads. The replica agent consumes them.
+    Leaders = 8,
 }
 
 impl Topic {
-    const ALL: [Topic; 8] = [
+    const ALL: [Topic; 9] = [
         Topic::Probe,
         Topic::Detection,
         Topic::Healing,
@@ -44,6 +46,7 @@ impl Topic {
         Topic::Adapt,
         Topic::Backup,
         Topic::Subscriptions,
+        Topic::Leaders,
     ];
 
     /// The body of a message with this payload.

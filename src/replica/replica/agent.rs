@@ -13,6 +13,7 @@ mod compaction;
 mod departures;
 mod detection;
 mod hosting;
+mod leaders;
 mod levels;
 mod members;
 mod metrics;
@@ -320,6 +321,7 @@ pub struct ReplicaAgent {
     /// Measures the peers, for fault detection.
     probing: detection::Probing,
     subscriptions: Option<Subscriptions>,
+    announced_terms: leaders::AnnouncedTerms,
     clock_guard: ClockGuard,
     tap: Option<Box<dyn Tap>>,
     failure: Option<String>,
@@ -388,6 +390,7 @@ impl ReplicaAgent {
             monitor: node.monitor,
             probing: detection::Probing::default(),
             subscriptions: node.subscriptions,
+            announced_terms: SortedMap::new(),
             clock_guard,
             must_sync: node.must_sync,
             tap: None,
@@ -456,6 +459,8 @@ impl ReplicaAgent {
         let before = std::mem::replace(&mut self.linked, linked);
         if before != linked {
             self.review_subscription_peers();
+            self.forget_cluster_ports(before.without(linked));
+            self.announce_leaders(now, linked.without(before));
         }
         for peer in before.without(linked).iter() {
             self.probing.sensor.count_reset(peer.0);

@@ -27,6 +27,8 @@ pub struct Remote {
     pub(super) router: ReadRouter,
     /// The long replies that are arriving, at most one from each sender.
     arriving: Vec<(NodeId, Assembly)>,
+    /// The last value of `leader` that the front ends were given.
+    pub(super) published_leader: Option<NodeId>,
 }
 
 /// How batches reach the members. A transport treats every batch as a write.
@@ -68,6 +70,7 @@ impl Remote {
             answers: Vec::new(),
             router: ReadRouter::default(),
             arriving: Vec::new(),
+            published_leader: None,
         }
     }
     pub fn has_space(&self) -> bool {

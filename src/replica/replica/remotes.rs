@@ -150,7 +150,11 @@ impl Remotes {
                 }
             }
             append_selected(&mut effects.answers, self.answers.drain(..).map(|answer| (id, answer)));
-            group.forwarded.leader.set(remote.leader().map_or(0, |leader| leader.0.into()));
+            // Only a change counts, because the leader's own announcement may be newer.
+            let leader = remote.leader();
+            if std::mem::replace(&mut remote.published_leader, leader) != leader {
+                group.forwarded.leader.set(leader.map_or(0, |leader| leader.0.into()));
+            }
             self.deadlines.set(id, remote.deadline());
             match remote.is_idle() {
                 true => self.busy.remove(&id),

@@ -301,8 +301,8 @@ commands! {
         Module "module" -2 [LOADING ADMIN] Server "4.0.0" "Lists the modules whose commands are built in.";
         Ping "ping" -1 [FAST] Connection "1.0.0" "Returns PONG, or its argument.";
         Quit "quit" -1 [LOADING NO_AUTH FAST] Connection "1.0.0" "Closes the connection after all pending replies.";
-        Readonly "readonly" 1 [LOADING FAST] Cluster "3.0.0" "Has no effect: every node serves linearizable reads.";
-        Readwrite "readwrite" 1 [LOADING FAST] Cluster "3.0.0" "Has no effect: every node serves every command.";
+        Readonly "readonly" 1 [LOADING FAST] Cluster "3.0.0" "On the cluster port, stops the redirection of reads. They stay linearizable.";
+        Readwrite "readwrite" 1 [LOADING FAST] Cluster "3.0.0" "Undoes READONLY.";
         Receipt "receipt" 2 [LOADING FAST] Connection "1.0.0" "Returns the result of a queued write.";
         Reset "reset" 1 [LOADING NO_AUTH FAST] Connection "6.2.0" "Resets the connection to its initial state.";
         Role "role" 1 [LOADING FAST] Server "2.8.12" "Returns the replication role of this node.";

@@ -218,6 +218,12 @@ pub const KNOBS: &[Knob] = &[
         Derived("the member's client address"),
         "The address for Redis clients. A non-loopback address needs a password.",
     ),
+    knob(
+        "client.cluster_port",
+        integer(0, 65_535),
+        Value("0"),
+        "A second port on the host of `client.listen`, to which Redis Cluster clients are sent. There the node redirects commands to leaders, and lists only the keys of its own slots. 0 opens none. `init` sets it.",
+    ),
     secret(
         "client.password",
         Text,
@@ -307,7 +313,7 @@ pub const KNOBS: &[Knob] = &[
         "client.single_master",
         Boolean,
         Value("false"),
-        "The CLUSTER commands show one master for all slots, instead of each partition's leader. Cluster clients that ask every master then count and scan each key once, but send all commands through that node. Set it on all nodes.",
+        "The CLUSTER commands show one master for all slots, instead of each partition's leader. Cluster clients then send all commands through that node, and see each key once even without `client.cluster_port`. Set it on all nodes.",
     ),
     knob(
         "client.batch_bytes_max",

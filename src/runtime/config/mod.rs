@@ -51,7 +51,7 @@ pub use layers::MEMBER_FILE;
 pub use origin::Origin;
 pub use process::{
     Admin, Backend, Client, ClientAuth, Durability, ExplicitSettings, Group, LineFormat, Log, LogLines, Node,
-    Password, Peer, Placement, ProtocolKind, Raft, Resolved, Store, Times,
+    Password, Peer, Placement, ProtocolKind, Raft, Resolved, Store, Times, default_cluster_port,
 };
 pub use resolve::is_local;
 pub use tls::{ClientCerts, Tls};

@@ -121,10 +121,27 @@ pub struct Client {
     pub pending_bytes_max: usize,
     /// The size at which a batch of commands is closed. With 0, each command is a batch.
     pub batch_bytes_max: usize,
+    /// The port for Redis Cluster clients, on the host of `listen`.
+    pub cluster_port: Option<u16>,
     /// Whether `CLUSTER` names one node as the master of all partitions.
     pub single_master: bool,
     /// Further service names for Sentinel clients, each with its class.
     pub sentinel_names: Vec<(String, String)>,
+}
+
+impl Client {
+    /// The address of the cluster port, if there is one.
+    pub fn cluster_listen(&self) -> Option<String> {
+        Some(format!("{}:{}", self.listen.rsplit_once(':')?.0, self.cluster_port?))
+    }
+}
+
+/// The cluster port of a new node with this client port. It stays below the ports that Linux gives to outgoing
+/// connections, one of which could otherwise take it while the node is down.
+pub fn default_cluster_port(client_port: u16) -> u16 {
+    const DISTANCE: u16 = 10_000;
+    const EPHEMERAL_FIRST: u16 = 32_768;
+    if client_port < EPHEMERAL_FIRST - DISTANCE { client_port + DISTANCE } else { client_port - DISTANCE }
 }
 
 /// A password that never appears in logs.

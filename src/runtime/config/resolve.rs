@@ -254,6 +254,8 @@ impl Layers {
             input_bytes_total_max: self.size("client.input_bytes_total_max")? as usize,
             pending_bytes_max: self.size("client.pending_bytes_max")? as usize,
             batch_bytes_max: self.size("client.batch_bytes_max")? as usize,
+            cluster_port: Some(self.integer("client.cluster_port")? as u16)
+                .filter(|port| *port != 0 && !listen.contains('/')),
             single_master: self.boolean("client.single_master")?,
             sentinel_names: self.sentinel_names()?,
             listen,

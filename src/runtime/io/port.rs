@@ -6,7 +6,7 @@
 use super::driver::{Detached, Doorbell, cannot_listen};
 use super::{Driver, Fd, Op, Token};
 use crossbeam::channel::{Receiver, Sender, bounded};
-use quorate_core::base::lock;
+use quorate_core::base::{SortedMap, lock};
 use std::io;
 use std::sync::{Arc, Mutex};
 
@@ -29,8 +29,8 @@ pub struct SharedPort {
 
 struct Shared {
     shards: Vec<(Sender<PassedSocket>, Arc<dyn Doorbell>)>,
-    /// The address of the first listener, once there is one.
-    bound: Mutex<Option<String>>,
+    /// For each address that was asked for, that of its first listener.
+    bound: Mutex<SortedMap<String, String>>,
 }
 
 impl SharedPort {
@@ -67,10 +67,10 @@ impl SharedPort {
             return (self.shard == 0).then(|| driver.listen(address).map_err(explain)).transpose();
         }
         let mut bound = lock(&self.shared.bound);
-        let listener = match &*bound {
+        let listener = match bound.get(address) {
             Some(first) => driver.listen_beside(first),
-            None => driver.listen_first(address).map(|(listener, address)| {
-                *bound = Some(address);
+            None => driver.listen_first(address).map(|(listener, local)| {
+                bound.insert(address.into(), local);
                 listener
             }),
         };

@@ -748,6 +748,7 @@ fn base_client(listen: String) -> config::Client {
         input_bytes_total_max: 256 << 10,
         pending_bytes_max: 64 << 10,
         batch_bytes_max: 256 << 10,
+        cluster_port: None,
         single_master: false,
         sentinel_names: Vec::new(),
     }

@@ -19,20 +19,30 @@ func must(err error) {
 	}
 }
 
+// login reads the optional arguments CA USER PASSWORD.
+func login(args []string) (*tls.Config, string, string) {
+	if len(args) == 0 {
+		return nil, "", ""
+	}
+	ca, err := os.ReadFile(args[0])
+	must(err)
+	config := &tls.Config{RootCAs: x509.NewCertPool()}
+	config.RootCAs.AppendCertsFromPEM(ca)
+	return config, args[1], args[2]
+}
+
 func main() {
 	name, ctx := os.Args[1], context.Background()
+	if name == "cluster" {
+		runCluster(ctx, os.Args[2:])
+		return
+	}
 	options := &redis.FailoverOptions{MasterName: os.Args[2]}
 	for port := range strings.SplitSeq(os.Args[3], ",") {
 		options.SentinelAddrs = append(options.SentinelAddrs, "127.0.0.1:"+port)
 	}
-	if login := os.Args[4:]; len(login) > 0 {
-		ca, err := os.ReadFile(login[0])
-		must(err)
-		options.TLSConfig = &tls.Config{RootCAs: x509.NewCertPool()}
-		options.TLSConfig.RootCAs.AppendCertsFromPEM(ca)
-		options.Username, options.Password = login[1], login[2]
-		options.SentinelUsername, options.SentinelPassword = login[1], login[2]
-	}
+	options.TLSConfig, options.Username, options.Password = login(os.Args[4:])
+	options.SentinelUsername, options.SentinelPassword = options.Username, options.Password
 	client := redis.NewFailoverClient(options)
 	subscriber := client.Subscribe(ctx, "app:news")
 	must(subscriber.PSubscribe(ctx, "app:alerts:*"))

@@ -21,6 +21,7 @@ use crate::exchange::Dispatcher;
 use crate::options::Options;
 use crate::replies::plan::{Flow, Plan, Planned, Settled};
 use crate::session::fetch::{Fetcher, Fetching};
+use crate::session::slots::ClusterClient;
 use crate::session::{Identity, Session, SessionContext, Stop};
 use crate::shared::routes::Routes;
 use bytes::Bytes;
@@ -56,7 +57,8 @@ pub struct Take {
     dispatcher: Dispatcher,
     /// This agent's index in its event loop, which its I/O tokens carry.
     slot: u8,
-    listener: Option<Fd>,
+    /// Those of the client port and of the cluster port.
+    listeners: Vec<Fd>,
     /// The client port that the shards share, on a node with several shards.
     port: Option<SharedPort>,
     /// The connections that are accepted and have no session yet. Together with `open`, they number at most
@@ -130,7 +132,7 @@ impl Take {
             ports,
             dispatcher: Dispatcher::alone(),
             slot: 0,
-            listener: None,
+            listeners: Vec::new(),
             port: None,
             arrivals: VecDeque::new(),
             connections: Vec::new(),
@@ -240,15 +242,19 @@ impl Take {
         self.context.counters.connections += 1;
         self.last_generation = (self.last_generation + 1) & GENERATION_MASK;
         let place = index as usize;
+        let local = driver.local_address(fd).unwrap_or_default();
+        let local_port = local.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        let is_cluster_client = local_port.is_some() && local_port == self.context.options.cluster_port;
         self.context.directory[place] = Some(Identity {
             id: self.context.front_ends.next_id(),
             peer: driver.peer_address(fd).unwrap_or_default(),
-            local: driver.local_address(fd).unwrap_or_default(),
+            local,
             since: self.context.now,
             active: self.context.now,
             ..Identity::default()
         });
         let mut session = Session::new(index, flow, false);
+        session.cluster_client = is_cluster_client.then(ClusterClient::default);
         if let Some(name) = driver.peer_name(fd) {
             session.set_certificate_user(name.as_bytes());
         }
@@ -611,7 +617,7 @@ impl Take {
         self.context.draining = true;
         self.context.front_ends.set_closed();
         let token = Token { agent: self.slot, value: REFUSAL };
-        if let Some(fd) = self.listener.take() {
+        for fd in self.listeners.drain(..) {
             driver.submit(Op::Close { fd }, token);
         }
         for fd in self.arrivals.drain(..) {
@@ -715,13 +721,19 @@ impl Agent for Take {
     fn start(&mut self, slot: u8, driver: &mut dyn Driver) -> std::io::Result<()> {
         self.slot = slot;
         self.context.started = driver.now();
-        let address = &self.context.options.address;
-        self.listener = match &mut self.port {
-            Some(port) => port.listen("clients", address, driver)?,
-            None => Some(listen_for("clients", address, driver)?),
-        };
-        if let Some(listener) = self.listener {
-            driver.submit(Op::Accept { listener }, Token { agent: slot, value: LISTEN });
+        let Options { address, cluster_port, .. } = &self.context.options;
+        let host = address.rsplit_once(':').map_or("", |(host, _)| host);
+        let cluster =
+            cluster_port.map(|port| ("Cluster clients (client.cluster_port)", format!("{host}:{port}")));
+        for (whom, address) in std::iter::once(("clients", address.clone())).chain(cluster) {
+            let listener = match &mut self.port {
+                Some(port) => port.listen(whom, &address, driver)?,
+                None => Some(listen_for(whom, &address, driver)?),
+            };
+            if let Some(listener) = listener {
+                driver.submit(Op::Accept { listener }, Token { agent: slot, value: LISTEN });
+                self.listeners.push(listener);
+            }
         }
         Ok(())
     }
@@ -749,7 +761,7 @@ impl Agent for Take {
                 }
             }
             // The driver retries transient errors by itself, so this one is permanent.
-            Outcome::Failed { error, .. } if value == LISTEN && self.listener.is_some() => {
+            Outcome::Failed { error, .. } if value == LISTEN && !self.listeners.is_empty() => {
                 self.accept_error =
                     Some(format!("cannot accept client connections any more ({error}); restart the node"));
             }

@@ -447,9 +447,10 @@ fn cluster_commands_show_each_partition_with_its_leader() {
         .into_iter()
         .for_each(|(group, leader)| node.view(group).leader.set(leader));
     let slots = node.ask(fd, "CLUSTER SLOTS");
-    for (range, port) in [(":0 :5461", 7002), (":5462 :10922", 7003), (":10923 :16383", 7002)] {
+    // Node 1 leads no partition, and is shown as a replica of one master.
+    for (range, port) in [("*4 :0 :5461", 7002), ("*3 :5462 :10922", 7003), ("*4 :10923 :16383", 7002)] {
         assert!(
-            slots.starts_with("*3 ") && slots.contains(&format!("*5 {range} *4 $8 10.0.0.1 :{port} ")),
+            slots.starts_with("*3 ") && slots.contains(&format!("{range} *4 $8 10.0.0.1 :{port} ")),
             "{slots}"
         );
     }
@@ -461,7 +462,7 @@ fn cluster_commands_show_each_partition_with_its_leader() {
     ] {
         assert!(nodes.contains(line), "{nodes}");
     }
-    assert_eq!(node.ask(fd, "CLUSTER SHARDS").matches(" master ").count(), 3);
+    assert_eq!(node.ask(fd, "CLUSTER SHARDS").matches(" master ").count(), 2);
     assert!(node.ask(fd, "CLUSTER INFO").contains("cluster_known_nodes:3 cluster_size:2 "));
     node.view(2).leader.set(0);
     let info = node.ask(fd, "CLUSTER INFO");

@@ -1,37 +1,34 @@
-//! `CLUSTER`: shows the nodes as a Redis cluster. Each partition of the default class is a Redis shard, and
-//! its leader is the master.
+//! `CLUSTER`: shows the nodes as a Redis cluster, with the masters that `slots` assigns.
 //!
-//! Every node answers every command, so this topology is only for clients that want one. Hash slots cannot
-//! describe the other classes, which are selected by key prefix.
+//! As in Redis, a node is either a master or a replica of one master, because some clients would otherwise
+//! leave it out when they ask all masters.
 
 use super::{compose, other_subcommand};
 use crate::arguments::Args;
+use crate::session::slots::{Partition, is_up};
 use crate::session::{Session, SessionContext, wrong_number};
 use crate::shared::view::{Member, View};
 use quorate_catalog::{SLOTS, key_slot};
-use quorate_core::base::{NodeId, NodeSet, SortedMap};
+use quorate_core::base::{GROUP_ONE, NodeId, SortedMap};
 use quorate_resp::reply::Writer;
 use std::fmt::Write;
-use std::ops::RangeInclusive;
 
-/// One partition of the default class. All nodes are its members.
-struct Partition {
-    slots: RangeInclusive<u16>,
-    has_leader: bool,
-    /// The node that is shown as the master: the leader, or this node while there is none.
-    ///
-    /// An unreachable leader is not shown as the master. A PBFT group replaces a dead primary only when a request times out, so clients
-    /// that were sent to it would never cause that.
+/// A member as Cluster clients see it.
+struct Node<'a> {
+    member: &'a Member,
+    /// The cached `View::name_of`, which takes a hash to compute.
+    name: String,
+    port: u16,
+    /// The node itself if it is a master.
     master: NodeId,
 }
 
 /// The cluster as this node sees it.
 struct Topology<'a> {
     view: &'a View,
-    /// In ascending order of slots. The first is group 1.
+    /// In ascending order of slots.
     partitions: Vec<Partition>,
-    /// The cached `View::name_of` of each member, which takes a hash to compute.
-    names: SortedMap<NodeId, String>,
+    nodes: SortedMap<NodeId, Node<'a>>,
 }
 
 pub(crate) fn answer(session: &mut Session, context: &mut SessionContext, args: Args) {
@@ -57,41 +54,40 @@ pub(crate) fn answer(session: &mut Session, context: &mut SessionContext, args: 
     }
 }
 
-/// Whether a member is this node, or this node has a link to it.
-fn is_up(view: &View, node: NodeId) -> bool {
-    let unlinked = view.facts.unlinked.get().checked_shr(node.0.into()).unwrap_or(0);
-    node == view.node || unlinked & 1 == 0
-}
-
 impl<'a> Topology<'a> {
     fn of(context: &'a SessionContext) -> Topology<'a> {
-        let view = &context.view;
-        let partition = |slots, leader: u64| {
-            let leader = u8::try_from(leader).ok().filter(|leader| *leader != 0).map(NodeId);
-            let master = leader.filter(|leader| is_up(view, *leader)).unwrap_or(view.node);
-            Partition { slots, has_leader: leader.is_some(), master }
+        let (view, partitions) = (&context.view, context.partitions());
+        let has_replica = |partition: &Partition, node| {
+            let group = context.groups.routes().and_then(|routes| routes.groups.get(&partition.group));
+            group.is_some_and(|group| group.availability.voters.contains(node))
         };
-        let mut partitions = match context.groups.routes() {
-            None => vec![partition(0..=SLOTS - 1, view.facts.leader.get())],
-            Some(routes) => {
-                let class = routes.router.class_of(b"");
-                let groups = routes.groups.range(class.first_group..).take(class.partitions as usize);
-                groups.map(|(id, group)| partition(class.slots(*id), group.leader.get())).collect()
-            }
+        let node = |member: &'a Member| {
+            let id = member.node;
+            let led = partitions.iter().find(|it| it.master == id);
+            let followed = led.or_else(|| partitions.iter().find(|it| has_replica(it, id)));
+            let master = followed.unwrap_or(&partitions[0]).master;
+            (id, Node { member, name: view.name_of(id), port: context.cluster_port(member), master })
         };
-        if context.options.single_master
-            && let [first, others @ ..] = &mut partitions[..]
-        {
-            others.iter_mut().for_each(|other| other.master = first.master);
-        }
-        let names = view.members.iter().map(|member| (member.node, view.name_of(member.node))).collect();
-        Topology { view, partitions, names }
+        Topology { view, nodes: view.members.iter().map(node).collect(), partitions }
     }
 
-    /// The members, with `master` first.
-    fn members(&self, master: NodeId) -> impl Iterator<Item = &'a Member> + use<'a> {
-        let first = self.view.members.iter().filter(move |m| m.node == master);
-        first.chain(self.view.members.iter().filter(move |m| m.node != master))
+    /// A master, and then its replicas.
+    fn shard(&self, master: NodeId) -> impl Iterator<Item = &Node<'a>> {
+        let is_replica = move |it: &&Node| it.master == master && it.member.node != master;
+        self.nodes.get(&master).into_iter().chain(self.nodes.values().filter(is_replica))
+    }
+
+    /// The masters, in the order of their first slots.
+    fn masters(&self) -> Vec<NodeId> {
+        let mut all = Vec::new();
+        for Partition { master, .. } in &self.partitions {
+            all.extend((!all.contains(master)).then_some(*master));
+        }
+        all
+    }
+
+    fn led_by(&self, master: NodeId) -> impl Iterator<Item = &Partition> {
+        self.partitions.iter().filter(move |partition| partition.master == master)
     }
 
     fn info(&self) -> String {
@@ -100,14 +96,13 @@ impl<'a> Topology<'a> {
         let state = if failed == 0 { "ok" } else { "fail" };
         // An unpartitioned cluster reports a missing leader by its state alone.
         let failed = if self.partitions.len() == 1 { 0 } else { failed };
-        let masters: NodeSet = self.partitions.iter().map(|partition| partition.master).collect();
         format!(
             "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\ncluster_slots_pfail:0\r\n\
              cluster_slots_fail:{failed}\r\ncluster_known_nodes:{nodes}\r\ncluster_size:{size}\r\ncluster_current_epoch:{term}\r\n\
              cluster_my_epoch:{term}\r\n",
             ok = usize::from(SLOTS) - failed,
             nodes = self.view.members.len(),
-            size = masters.len(),
+            size = self.masters().len(),
             term = self.view.facts.term.get(),
         )
     }
@@ -116,76 +111,75 @@ impl<'a> Topology<'a> {
         out.array(self.partitions.len());
         for partition in &self.partitions {
             // Like Redis, list only the replicas that a client can expect to reach.
-            let listed: Vec<_> =
-                self.members(partition.master).filter(|m| is_up(self.view, m.node)).collect();
+            let listed =
+                Vec::from_iter(self.shard(partition.master).filter(|it| is_up(self.view, it.member.node)));
             out.array(2 + listed.len());
             out.integer(i64::from(*partition.slots.start()));
             out.integer(i64::from(*partition.slots.end()));
-            for member in listed {
+            for node in listed {
                 out.array(4);
-                out.bulk(member.host.as_bytes());
-                out.integer(i64::from(member.port));
-                out.bulk(self.names[&member.node].as_bytes());
+                out.bulk(node.member.host.as_bytes());
+                out.integer(i64::from(node.port));
+                out.bulk(node.name.as_bytes());
                 out.array(0);
             }
         }
     }
 
     fn shards(&self, out: &mut Writer) {
-        out.array(self.partitions.len());
-        for (index, partition) in self.partitions.iter().enumerate() {
+        let masters = self.masters();
+        out.array(masters.len());
+        for master in masters {
             out.map(2);
             out.bulk(b"slots");
-            out.array(2);
-            out.integer(i64::from(*partition.slots.start()));
-            out.integer(i64::from(*partition.slots.end()));
+            out.array(2 * self.led_by(master).count());
+            for Partition { slots, .. } in self.led_by(master) {
+                out.integer(i64::from(*slots.start()));
+                out.integer(i64::from(*slots.end()));
+            }
+            // Front ends know the offsets of group 1 only.
+            let has_offsets = self.led_by(master).any(|partition| partition.group == GROUP_ONE);
             out.bulk(b"nodes");
-            out.array(self.view.members.len());
-            for member in self.members(partition.master) {
+            out.array(self.shard(master).count());
+            for Node { member, name, port, .. } in self.shard(master) {
                 out.map(7);
                 out.bulk(b"id");
-                out.bulk(self.names[&member.node].as_bytes());
+                out.bulk(name.as_bytes());
                 out.bulk(b"port");
-                out.integer(i64::from(member.port));
+                out.integer(i64::from(*port));
                 out.bulk(b"ip");
                 out.bulk(member.host.as_bytes());
                 out.bulk(b"endpoint");
                 out.bulk(member.host.as_bytes());
                 out.bulk(b"role");
-                out.bulk(if member.node == partition.master { b"master" } else { b"replica" });
+                out.bulk(if member.node == master { b"master" } else { b"replica" });
                 out.bulk(b"replication-offset");
-                // Front ends know the offsets of group 1 only.
-                out.integer(if index == 0 { self.view.offset(member.node) as i64 } else { 0 });
+                out.integer(if has_offsets { self.view.offset(member.node) as i64 } else { 0 });
                 out.bulk(b"health");
                 out.bulk(if is_up(self.view, member.node) { b"online" } else { b"fail" });
             }
         }
     }
 
-    /// Each node has one line. A node that leads no partition is shown as a replica of the first partition's master.
+    /// Each node has one line.
     fn nodes(&self) -> String {
-        let (view, first) = (self.view, self.partitions[0].master);
-        let (mut lines, leader) = (String::new(), view.name_of(first));
-        for member in self.members(first) {
-            let led = self.partitions.iter().filter(|partition| partition.master == member.node);
-            let slots: String = led
+        let (view, mut lines) = (self.view, String::new());
+        for Node { member, name, port, master } in self.masters().into_iter().flat_map(|it| self.shard(it)) {
+            let slots: String = self
+                .led_by(member.node)
                 .map(|partition| match (partition.slots.start(), partition.slots.end()) {
                     (start, end) if start == end => format!(" {start}"),
                     (start, end) => format!(" {start}-{end}"),
                 })
                 .collect();
             let myself = if member.node == view.node { "myself," } else { "" };
-            let (role, of) = if slots.is_empty() { ("slave", leader.as_str()) } else { ("master", "-") };
+            let (role, of) =
+                if slots.is_empty() { ("slave", view.name_of(*master)) } else { ("master", "-".into()) };
             let (fail, link) =
                 if is_up(view, member.node) { ("", "connected") } else { (",fail", "disconnected") };
-            let written = writeln!(
-                lines,
-                "{} {}:{}@0 {myself}{role}{fail} {of} 0 0 {} {link}{slots}",
-                self.names[&member.node],
-                member.host,
-                member.port,
-                view.facts.term.get(),
-            );
+            let (host, term) = (&member.host, view.facts.term.get());
+            let written =
+                writeln!(lines, "{name} {host}:{port}@0 {myself}{role}{fail} {of} 0 0 {term} {link}{slots}");
             written.expect("a string takes whatever is written");
         }
         lines

@@ -35,9 +35,11 @@ const SECTIONS: [Section; 13] = [
 pub(crate) fn answer(session: &mut Session, context: &mut SessionContext, args: Args) {
     let names = |name| (1..args.len()).any(|at| args.is(at, name));
     let (all, default) = (names("all") || names("everything"), args.len() == 1 || names("default"));
+    let is_cluster_client = session.cluster_client.is_some();
     compose(session, context, |context, out| {
         let mut text = String::new();
         for (name, write) in SECTIONS {
+            let write = if is_cluster_client && name == "Cluster" { cluster_port } else { write };
             if all || names(name) || default && name != "Commandstats" {
                 let gap = if text.is_empty() { "" } else { "\r\n" };
                 line(&mut text, format_args!("{gap}# {name}"));
@@ -247,6 +249,10 @@ fn replication(context: &SessionContext) -> String {
 
 fn cluster(_: &SessionContext) -> String {
     lines(&[("cluster_enabled", "0".to_string())])
+}
+
+fn cluster_port(_: &SessionContext) -> String {
+    lines(&[("cluster_enabled", "1".to_string())])
 }
 
 fn keyspace(context: &SessionContext) -> String {

@@ -45,7 +45,10 @@ pub(crate) fn answer(what: Local, session: &mut Session, context: &mut SessionCo
             session.input.is_closing = true;
         }
         // Cluster clients send READONLY by themselves, so it must not weaken reads.
-        Local::Readonly | Local::Readwrite => session.reply(context, |out| out.ok()),
+        Local::Readonly | Local::Readwrite => {
+            session.cluster_client.iter_mut().for_each(|it| it.reads_anywhere = what == Local::Readonly);
+            session.reply(context, |out| out.ok());
+        }
         Local::Reset => reset(session, context),
         Local::Role => info::role(session, context),
         Local::Select => session.select(context, args),
@@ -266,6 +269,7 @@ fn reset(session: &mut Session, context: &mut SessionContext) {
     client::set_relaxed(session, context, None);
     read_mode::set(session, context, Default::default());
     session.set_deferring(false);
+    session.cluster_client.iter_mut().for_each(|it| it.reads_anywhere = false);
     session.set_database(context, 0);
     session.log_out(context);
     if let Some(identity) = client::identity(session, context) {

@@ -206,6 +206,7 @@ pub fn client_options(config: &Resolved) -> quorate_front::Options {
         backlog_bytes_max: client.input_bytes_max,
         backlog_bytes_total_max: client.input_bytes_total_max,
         reads_in_log: config.group.verify && config.group.protocol.capabilities().is_byzantine(),
+        cluster_port: client.cluster_port,
         single_master: client.single_master,
         sentinel_names: client.sentinel_names.clone(),
         ..quorate_front::Options::at(&client.listen)

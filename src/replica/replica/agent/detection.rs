@@ -83,6 +83,7 @@ impl ReplicaAgent {
             // Native clients send these too, and they are not in `linked`.
             Topic::Subscriptions => self.receive_subscriptions(now, from, payload),
             _ if !self.linked.contains(from) => {}
+            Topic::Leaders => self.receive_leaders(now, from, payload),
             Topic::Probe => {
                 let answer = self.probing.sensor.receive(clocks(now, wall), from.0, payload);
                 self.effects.outgoing.extend(answer.map(|answer| outgoing(from, Topic::Probe.wrap(&answer))));

@@ -55,6 +55,7 @@ impl ReplicaAgent {
         self.review_read_modes(now, wall, members);
         self.review_probing();
         self.resend_catalog();
+        self.announce_leaders(now, self.linked);
         self.tend_members(now, wall);
         1
     }

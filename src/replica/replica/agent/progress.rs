@@ -140,7 +140,13 @@ impl ReplicaAgent {
     /// Publishes the state of the groups that the last turn covered.
     pub(super) fn publish(&mut self, now: Instant) {
         for index in 0..self.shard.settled().len() {
-            self.publish_group(self.shard.settled()[index]);
+            let group = self.shard.settled()[index];
+            let leader = |agent: &Self| agent.progress.get(&group).map(|it| it.status.leader.get());
+            let before = leader(self);
+            self.publish_group(group);
+            if before != leader(self) {
+                self.announce_leader(group);
+            }
         }
         let Some(replica) = self.shard.replica(GROUP_ONE) else { return };
         if !replica.engine.is_leader() && !replica.capabilities.is_leaderless() {
