@@ -189,6 +189,9 @@ capabilities! {
     trait Signing {
         /// Signs a batch of this node's clients, if the replicas require that.
         fn sign_batch(&self, _batch: &mut Batch) = ();
+        /// Sends the body of a batch that is about to go to the leader to the other replicas too, if that saves the
+        /// leader from sending it. Needs feature level 6.
+        fn share_body(&mut self, _now: Instant, _batch: &Batch, _out: &mut Outbox) {};
         /// Passes the signatures of the next message that have already been verified.
         fn checked(&mut self, _checks: Vec<Check>) = ();
         /// Whether the origin of a committed entry has reported that it no longer waits for the entry's

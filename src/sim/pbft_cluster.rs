@@ -165,6 +165,12 @@ impl SimReplica {
         self.settle(now);
     }
 
+    /// Lets the core send the body of its own batch to the other backups.
+    pub fn share_body(&mut self, now: Instant, batch: &Batch) {
+        self.core.share_body(now, batch, &mut self.out);
+        self.settle(now);
+    }
+
     /// Gives the core one input, and ends the turn.
     pub fn step(&mut self, now: Instant, input: Input<Message>) {
         self.core.step(now, input, &mut self.out);

@@ -139,7 +139,7 @@ fn pbft_text(message: &Pbft) -> String {
     match message {
         Pbft::PrePrepare { view, proposals, .. } => {
             let early = |p: &Proposal| if p.early { " early" } else { "" };
-            let one = |p: &Proposal| format!("{}={:?}{}", p.entry.slot, digest(&p.entry), early(p));
+            let one = |p: &Proposal| format!("{}={:?}{}", p.entry.slot, p.vote().digest, early(p));
             let all: Vec<String> = proposals.iter().map(one).collect();
             format!("PrePrepare view {view} [{}]", all.join(" "))
         }
@@ -174,6 +174,8 @@ fn pbft_text(message: &Pbft) -> String {
         Pbft::Want { votes } => format!("Want [{}]", votes_text(votes)),
         Pbft::Have { entries } => format!("Have {:?}", entries.iter().map(|e| e.slot.0).collect::<Vec<_>>()),
         Pbft::Request { batch } => format!("Request {}/{}", batch.origin, batch.sequence),
+        Pbft::Body { batch } => format!("Body {}/{}", batch.origin, batch.sequence),
+        Pbft::Holds { body, .. } => format!("Holds {}/{}", body.origin, body.sequence),
         Pbft::Shown { proposals } => match SignedProposals::decode(proposals.bytes()) {
             Some(proposals) => format!("Shown view {} [{}]", proposals.view, votes_text(&proposals.votes)),
             None => "Shown nothing".to_string(),

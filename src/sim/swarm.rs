@@ -199,7 +199,9 @@ impl Swarm {
         // current view could then follow only by state transfer, and its clients would get no replies.
         let snapshot_bytes = self::often(&mut fresh_prng, &[100, 300, 1_000, u64::MAX, u64::MAX, u64::MAX]);
         let early_pre_prepares = self::often(&mut fresh_prng, &[0, 1, 1]) == 1;
+        let shared_body_bytes_min = self::often(&mut fresh_prng, &[1, u64::MAX]) as usize;
         common.pbft = pbft::Options {
+            shared_body_bytes_min,
             early_pre_prepares,
             open_bytes_max,
             sign_pause,

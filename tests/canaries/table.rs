@@ -7,7 +7,7 @@
 use super::Finder::{self, Ballots, Byzantine, Directed, Epochs, Members, Nodes, Scenario, Scheduled, Seeds};
 use super::{disk, modules};
 use crate::model::paxos::scenarios;
-use crate::pbft::{cases, collectors, early, fast, members, primary, starts};
+use crate::pbft::{bodies, cases, collectors, early, fast, members, primary, starts};
 use crate::switching;
 use quorate_consensus::bft::Attack;
 use quorate_core::base::NodeId;
@@ -92,6 +92,10 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::DamageCutAsTorn, directed!(disk::damage_below_the_end_refuses_the_start)),
     (Canary::ShortReadIsTheEnd, Nodes { typical: 1, property: "sound nodes start", harsher: stutters }),
     (Canary::FrameReplayed, directed!(modules::a_frame_opens_once)),
+    (
+        Canary::OmitsUnheldBody,
+        directed!(bodies::an_origin_that_withholds_or_varies_bodies_delays_only_itself),
+    ),
     (Canary::FastReadWeakQuorum, directed!(modules::fast_reads_are_never_stale)),
     (Canary::FastReadNeverOrdered, directed!(modules::a_read_on_which_no_quorum_agrees_is_answered)),
     (Canary::ClientCountsOtherEpochs, directed!(modules::a_client_counts_replies_of_one_epoch_only)),

@@ -2,6 +2,7 @@
 
 mod attacks;
 mod behind;
+pub mod bodies;
 pub mod cases;
 mod client_macs;
 mod clients;

@@ -72,6 +72,10 @@ attacks! {
         Greedy = "greedy";
         /// A primary assigns each value in a message of its own.
         SmallBatches = "small-batches";
+        /// The bodies of the replica's large batches do not reach some backups.
+        WithheldBodies = "withheld-bodies";
+        /// Some backups get other bodies than those of the replica's large batches.
+        VariedBodies = "varied-bodies";
     }
     others {
         /// Shares of coins and of decryptions are invalid, and arrive first.

@@ -166,7 +166,7 @@ fn weight(message: &Message) -> usize {
         Message::Prepare { votes, .. } | Message::Commit { votes, .. } | Message::Want { votes } => {
             size_of_val(&votes[..])
         }
-        Message::Request { batch } => batch.body.len(),
+        Message::Request { batch } | Message::Body { batch } => batch.body.len(),
         Message::Chunk { body, .. }
         | Message::ChunkRequest { ranges: body, .. }
         | Message::Shown { proposals: body }
@@ -233,7 +233,8 @@ impl Pbft {
             Message::Request { batch } if batch.origin.node == from => !self.requests.is_forger(now, from),
             // A correct backup relays whatever it receives, and a Byzantine sender can make all of it arrive
             // too late.
-            Message::Request { .. } => leads(self.me),
+            Message::Request { .. } | Message::Holds { .. } => leads(self.me),
+            Message::Body { batch } => batch.origin.node == from,
             _ => false,
         }
     }

@@ -47,6 +47,7 @@
 //! lose power at once. (As published, PBFT keeps this state in memory.)
 
 pub mod attacks;
+mod bodies;
 mod by_slot;
 mod catch_up;
 mod checked;
@@ -96,6 +97,7 @@ pub(super) use timeouts::ViewTimeout;
 
 use crate::bft::Quorum;
 use crate::{Input, LogSpace, Outbox, Protocol, RefusalKind, Target};
+use bodies::Bodies;
 use checkpoint::Checkpoints;
 use client_macs::ClientMacs;
 use collect::Collecting;
@@ -206,6 +208,7 @@ pub struct Pbft {
     undurable_votes: VecDeque<(Ticket, OwnVote)>,
 
     requests: Requests,
+    bodies: Bodies,
     client_macs: ClientMacs,
     checkpoints: Checkpoints,
     changing: ViewChangeState,
@@ -360,6 +363,7 @@ impl Pbft {
             show,
             signs,
             round,
+            self.bodies.deadline(),
         ];
         all.into_iter().flatten().min()
     }
@@ -415,6 +419,8 @@ impl Pbft {
             Message::Want { votes } => self.on_want(from, votes, out),
             Message::Have { entries } => self.on_have(now, from, entries, out),
             Message::Request { batch } => self.on_request(now, from, batch, out),
+            Message::Body { batch } => self.on_body(now, from, batch, out),
+            Message::Holds { view, body } => self.on_holds(now, from, view, body),
             Message::ChunkRequest { slot, offset, round, ranges } => {
                 self.on_chunk_request(from, super::bft::ChunkRequest { slot, offset, round, ranges }, out);
             }
@@ -490,6 +496,7 @@ impl Pbft {
     }
 
     fn timeout(&mut self, now: Instant, out: &mut Outbox) {
+        self.bodies.expire(now);
         if self.changing.deadline.is_some_and(|at| at <= now) {
             self.leave(now, self.view.next(), out);
         }

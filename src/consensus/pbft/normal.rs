@@ -15,8 +15,9 @@ use quorate_core::crypto::Signature;
 use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::wire::compaction;
 use quorate_core::wire::members::ReconfigRequest;
-use quorate_core::wire::pbft::{self, Message, NULL, Note, Phase, Proposal, Vote};
+use quorate_core::wire::pbft::{self, BodyId, Message, NULL, Note, Phase, Proposal, Vote};
 use quorate_core::wire::{Batch, Entry, EntryKind};
+use std::time::Duration;
 
 /// The limit on the bytes in flight while slots are slow. A slow disk writes this much in about the shortest
 /// view-change timeout.
@@ -50,7 +51,10 @@ impl Pbft {
             report_bad_request(self.group, batch.origin.node, out);
             return Err(RefusalKind::Void);
         }
-        self.order(now, batch)
+        let (id, body) = (BodyId::of_batch(&batch), batch.body.clone());
+        self.order(now, batch)?;
+        self.await_holders(now, id, &body);
+        Ok(())
     }
 
     /// As primary, queues an authenticated batch for a slot.
@@ -97,7 +101,7 @@ impl Pbft {
         if !self.is_primary() || is_decided || !self.slots.contains(slot) || self.is_ahead_of_log() {
             return None;
         }
-        let batch = self.schedule.next(slot, newest_max)?;
+        let batch = self.schedule.next(slot, newest_max, |batch| !self.bodies.is_delayed(batch))?;
         let stamp = self.assigned_timestamp.max(self.stamp).max(self.clock).max(self.log_time.proposed);
         let is_empty = batch == Batch::default();
         let kind = if is_empty { EntryKind::Empty } else { EntryKind::Batch };
@@ -107,7 +111,7 @@ impl Pbft {
         let entry = Entry { term, slot, stamp, kind, origin, sequence, min_pending, memory_mib_max, body };
         self.requests.assigned(&entry);
         (self.assigned, self.assigned_timestamp) = (slot, stamp);
-        Some(Proposal { entry, signature, macs, awaited, early: self.assign_early() })
+        Some(Proposal { entry, signature, macs, awaited, early: self.assign_early(), omitted_body: None })
     }
 
     /// Whether the batch must wait until others are executed. A single batch is always admitted, whatever
@@ -142,15 +146,19 @@ impl Pbft {
         batch.origin.node == self.me || self.is_signed(batch)
     }
 
+    /// How long the primary may hold a batch back (`rounds`, `bodies`). The second bound keeps that wait well
+    /// below the one at which backups complain (`performance`).
+    pub(super) fn hold_max(&self) -> Duration {
+        (3 * self.peers.slots_take()).min(self.changing.timeout.span() / 8)
+    }
+
     /// Assigns slots to the waiting batches, one per origin in rotation, and logs the assignments.
     pub(super) fn assign_slots(&mut self, now: Instant, out: &mut Outbox) {
         if self.schedule.is_held(now) {
             return;
         }
         let newest_max = self.newest_max();
-        // The primary may hold batches back briefly to assign them together (`rounds`). The second bound
-        // keeps that wait well below the one at which backups complain (`performance`).
-        let hold_max = (3 * self.peers.slots_take()).min(self.changing.timeout.span() / 8);
+        let hold_max = self.hold_max();
         while let Some(proposal) = self.next_proposal(newest_max) {
             let Entry { origin, body, .. } = &proposal.entry;
             self.schedule.rounds.assigned(now, origin.node, body.len(), hold_max);
@@ -188,7 +196,7 @@ impl Pbft {
                 bytes += proposal.entry.body.len();
                 some.push(proposal);
             }
-            let votes = || some.iter().map(vote_of).collect::<Vec<Vote>>();
+            let votes = || some.iter().map(Proposal::vote).collect::<Vec<Vote>>();
             // A pre-prepare has no place for a cosignature, so the backup must ask for the signature (`signing`).
             let signature = match is_signed && !self.keys.is_post_quantum() {
                 true => self.keys.sign(&pbft::signed_proposals(self.group, self.view, &votes())),
@@ -205,7 +213,7 @@ impl Pbft {
         now: Instant,
         from: NodeId,
         view: View,
-        proposals: Vec<Proposal>,
+        mut proposals: Vec<Proposal>,
         signature: Signature,
         out: &mut Outbox,
     ) {
@@ -227,7 +235,10 @@ impl Pbft {
             out.fault(from, FaultKind::BadSignature);
             return;
         }
-        let votes: Vec<Vote> = proposals.iter().map(vote_of).collect();
+        if !self.bodies.complete(now, &mut proposals) {
+            return;
+        }
+        let votes: Vec<Vote> = proposals.iter().map(Proposal::vote).collect();
         if PROPOSALS_MAX < votes.len() || !votes.is_sorted_by(|one, next| one.slot < next.slot) {
             let slot = votes.first().map_or(Slot::ZERO, |vote| vote.slot);
             out.fault(from, FaultKind::Disordered { slot });
@@ -651,9 +662,4 @@ impl Pbft {
         }
         self.ask_digest();
     }
-}
-
-/// The slot and digest of a proposal.
-pub(super) fn vote_of(proposal: &Proposal) -> Vote {
-    Vote { slot: proposal.entry.slot, digest: pbft::digest(&proposal.entry) }
 }

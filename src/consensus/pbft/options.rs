@@ -87,6 +87,9 @@ pub struct Options {
     /// Votes may be sent later to replicas whose replies no client awaits (`lazy_votes`). Must be off with
     /// fast reads, which bypass the log and ask every replica.
     pub defers_votes: bool,
+    /// A body of this size or more is sent by its origin, and not by the primary (`bodies`). Costs such a batch
+    /// one more hop, and a small message from each backup.
+    pub shared_body_bytes_min: usize,
     /// The maximum number of proposals in one pre-prepare.
     pub proposals_max: usize,
     /// The maximum size of the bodies in one message. A single body may exceed it.
@@ -134,6 +137,7 @@ impl Default for Options {
             collect_from: usize::MAX,
             fast_path: true,
             defers_votes: true,
+            shared_body_bytes_min: 8 << 10,
             proposals_max: 64,
             message_bytes_max: 256 << 10,
             origin_batches_max: 512,

@@ -6,7 +6,7 @@
 //! [`Options::note_pause`](super::Options::note_pause). A single slot thus costs two writes instead of three.
 
 use super::{Pbft, Proposal, Vote};
-use crate::{Outbox, Target};
+use crate::Outbox;
 use quorate_core::base::{Instant, Ticket};
 use quorate_core::wire::Record;
 use quorate_core::wire::pbft::{Note, Phase};
@@ -76,8 +76,8 @@ impl Pbft {
         self.flush_unsent(now, after, out);
         if !self.pending_output.fresh.is_empty() {
             let mut fresh = std::mem::take(&mut self.pending_output.fresh);
-            for message in self.pre_prepares(fresh.drain(..), self.signs_at_once()) {
-                out.send_after(after, Target::Others, message);
+            for message in Vec::from_iter(self.pre_prepares(fresh.drain(..), self.signs_at_once())) {
+                self.send_pre_prepare(now, after, message, out);
             }
             self.pending_output.fresh = fresh;
         }

@@ -387,6 +387,7 @@ impl Pbft {
             deferred: DeferredVotes::default(),
             undurable_votes: VecDeque::new(),
             requests: Requests::default(),
+            bodies: Default::default(),
             client_macs: ClientMacs::default(),
             changing: ViewChangeState::new(now, &options),
             pace: Pace::new(now),

@@ -118,7 +118,8 @@ impl Registered for Pbft {
             }
             // The core ignores pre-prepares from any other replica.
             Message::Pbft(pbft::Message::PrePrepare { proposals, .. }) if is_from_leader => {
-                let batches = proposals.iter().take(PREVERIFIED_BATCHES_MAX).filter_map(pbft::batch_of);
+                let batches = proposals.iter().take(PREVERIFIED_BATCHES_MAX);
+                let batches = batches.filter(|it| it.omitted_body.is_none()).filter_map(pbft::batch_of);
                 Some(signed_by_origins(group, batches))
             }
             _ => None,
@@ -241,6 +242,9 @@ impl ext::Reconfigurable for Pbft {
 impl ext::Signing for Pbft {
     fn sign_batch(&self, batch: &mut Batch) {
         self.sign_batch(batch);
+    }
+    fn share_body(&mut self, now: Instant, batch: &Batch, out: &mut Outbox) {
+        self.share_body(now, batch, out);
     }
     fn checked(&mut self, checks: Vec<Check>) {
         self.checks = checks;

@@ -261,6 +261,11 @@ impl Requests {
     pub fn is_settled(&self, batch: &Batch) -> bool {
         self.queues.get(&batch.origin.node).is_some_and(|queue| queue.is_settled(batch))
     }
+    /// Whether this batch has got a slot in this view, or can no longer take effect.
+    pub fn has_slot(&self, batch: &Batch) -> bool {
+        let has_slot = |queue: &Queue| queue.is_settled(batch) || is_assigned(&queue.assigned, batch);
+        self.queues.get(&batch.origin.node).is_some_and(has_slot)
+    }
     /// Whether this batch is pending here with a signature. It also matches if its `min_pending` is lower
     /// than the pending copy's, because it then takes effect in fewer cases.
     pub fn is_pending(&self, batch: &Batch) -> bool {
@@ -617,6 +622,9 @@ impl Pbft {
                 let _: Admitted = self.assign(batch);
             }
             return;
+        }
+        if self.bodies.is_delayed(&batch) && self.schedule.iter().any(|it| it.signature == batch.signature) {
+            self.bodies.hurry(&batch);
         }
         if from != self.me && !self.is_worth_verifying(now, from, &batch) {
             return;

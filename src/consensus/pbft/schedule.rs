@@ -77,13 +77,19 @@ impl Schedule {
     }
 
     /// Picks the batch for `slot`, from the next origin in the rotation whose last slot is at most
-    /// `newest_max`. With `None`, only empty values qualify.
-    pub fn next(&mut self, slot: Slot, newest_max: Option<Slot>) -> Option<Batch> {
+    /// `newest_max`. With `None`, only empty values qualify. An origin is skipped unless its first batch `is_ready`.
+    pub fn next(
+        &mut self,
+        slot: Slot,
+        newest_max: Option<Slot>,
+        is_ready: impl Fn(&Batch) -> bool,
+    ) -> Option<Batch> {
         if self.len == 0 {
             return None;
         }
         let is_next = |(node, line): &(&NodeId, &OriginQueue)| {
-            !line.batches.is_empty() && (**node == NOBODY || Some(line.newest) <= newest_max)
+            line.batches.front().is_some_and(&is_ready)
+                && (**node == NOBODY || Some(line.newest) <= newest_max)
         };
         let after = self.lines.range((Bound::Excluded(self.last), Bound::Unbounded));
         let node = *after.chain(self.lines.range(..=self.last)).find(is_next)?.0;
@@ -120,7 +126,7 @@ mod tests {
     fn order(schedule: &mut Schedule, newest_max: u64, mut assigned: u64) -> Vec<u8> {
         let next = || {
             assigned += 1;
-            schedule.next(Slot(assigned), Some(Slot(newest_max))).map(|batch| batch.origin.node.0)
+            schedule.next(Slot(assigned), Some(Slot(newest_max)), |_| true).map(|batch| batch.origin.node.0)
         };
         let order = std::iter::from_fn(next).collect();
         schedule.check();
@@ -151,7 +157,7 @@ mod tests {
         let mut schedule = Schedule::default();
         push(&mut schedule, GREEDY, 1);
         schedule.push(Batch::default());
-        let mut next = |slot| schedule.next(Slot(slot), None);
+        let mut next = |slot| schedule.next(Slot(slot), None, |_| true);
         assert_eq!((next(1), next(2)), (Some(Batch::default()), None));
     }
 }

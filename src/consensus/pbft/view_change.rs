@@ -182,6 +182,7 @@ impl Pbft {
         (self.view, self.active, self.new_view) = (to, false, None);
         (self.is_late, self.seems_unfair, self.unfair_at) = (false, false, None);
         self.schedule.leave_view();
+        self.bodies = Default::default();
         self.early = Early::Unused;
         self.pending_output.leave_view();
         self.deferred.leave_view();

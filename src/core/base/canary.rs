@@ -373,6 +373,8 @@ canaries! {
     ListingIgnoresBalance = "listing-ignores-balance", "Bailis et al., RAMP transactions: fractured reads";
     /// A batch runs while an earlier one of its node waits for a lock.
     BatchOvertakesLocked = "batch-overtakes-locked", "docs/using/clients.md: commands take effect in the order sent";
+    /// A PBFT primary leaves a body out of its pre-prepare, although the backup has not said that it holds it.
+    OmitsUnheldBody = "omits-unheld-body", "Narwhal, 3.2: a digest is ordered only if its body is available";
     /// A group runs pipelines as their commits arrive, and not by their positions.
     PipelineIgnoresOrder = "pipeline-ignores-order", "docs/using/clients.md: commands take effect in the order sent";
     /// A late part gets its locks after recovery has aborted the transaction for lack of it.

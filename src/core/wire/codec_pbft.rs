@@ -9,11 +9,12 @@ use super::codec::{
 };
 use super::codec_forward::{BatchHeader, put_batch};
 use super::pbft::{
-    Change, Collected, EpochCertificate, EpochVote, MacVotes, Message, Proposal, SharedView, Status, Vote,
+    BodyId, Change, Collected, EpochCertificate, EpochVote, MacVotes, Message, Proposal, SharedView, Status,
+    Vote,
 };
 use super::pbft_collect::{authenticator_bytes, put_authenticator, take_authenticator};
 use super::{Batch, Entry};
-use crate::base::{Body, Digest, NodeSet, Slot, Stamp, View};
+use crate::base::{Body, Digest, NodeId, NodeSet, Slot, Stamp, View};
 use crate::crypto::{Cosignature, HybridSignature, Signature};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::ops::RangeInclusive;
@@ -42,9 +43,11 @@ const IDLE: u8 = 35;
 const IDLE_WANTS_REPLY: u8 = 36;
 const COSIGNED_CHECKPOINT: u8 = 37;
 const COSIGNED_EPOCH_VOTE: u8 = 38;
+const BODY: u8 = 39;
+const HOLDS: u8 = 40;
 
 /// The message kinds of this protocol.
-pub(super) const KINDS: RangeInclusive<u8> = PRE_PREPARE..=COSIGNED_EPOCH_VOTE;
+pub(super) const KINDS: RangeInclusive<u8> = PRE_PREPARE..=HOLDS;
 
 #[derive(Archive, Serialize, Deserialize)]
 struct ViewHeader {
@@ -62,6 +65,20 @@ struct MacsHeader {
     awaited: u64,
     /// Whether the primary sent the proposal before it was durable in the primary's own log.
     early: bool,
+    /// Whether a `DigestHeader` stands for the body. It follows the MACs.
+    omits_body: bool,
+    zero: [u8; 6],
+}
+#[derive(Archive, Serialize, Deserialize)]
+struct DigestHeader {
+    bytes: [u8; 32],
+}
+#[derive(Archive, Serialize, Deserialize)]
+struct HoldsHeader {
+    view: u64,
+    sequence: u64,
+    digest: [u8; 32],
+    origin: u8,
     zero: [u8; 7],
 }
 #[derive(Archive, Serialize, Deserialize)]
@@ -142,10 +159,11 @@ pub(super) fn bound(message: &Message) -> usize {
     let mac_bytes = match message {
         Message::MacVotes(mac_votes) => mac_votes.bound(),
         Message::Collected(collected) => collected.bound(),
-        Message::PrePrepare { proposals, .. } => {
-            proposals.iter().map(|p| MACS_HEADER + authenticator_bytes(&p.macs)).sum()
-        }
-        Message::Request { batch } => authenticator_bytes(&batch.macs),
+        Message::PrePrepare { proposals, .. } => proposals
+            .iter()
+            .map(|p| MACS_HEADER + authenticator_bytes(&p.macs) + p.omitted_body.map_or(0, |it| it.0.len()))
+            .sum(),
+        Message::Request { batch } | Message::Body { batch } => authenticator_bytes(&batch.macs),
         _ => 0,
     };
     2 * SIGNATURE + count(message) * (ENTRY + SIGNATURE) + mac_bytes
@@ -189,9 +207,11 @@ fn take_list<T>(
 fn put_proposals(out: &mut HeaderBuffer, proposals: &[Proposal]) {
     proposals.iter().for_each(|p| put(out, &EntryHeader::of(&p.entry)));
     proposals.iter().for_each(|p| put_signature(out, &p.signature));
-    for Proposal { macs, awaited, early, .. } in proposals {
-        put(out, &MacsHeader { nodes: macs.nodes().0, awaited: awaited.0, early: *early, zero: [0; 7] });
+    for Proposal { macs, awaited, early, omitted_body, .. } in proposals {
+        let (nodes, omits_body) = (macs.nodes().0, omitted_body.is_some());
+        put(out, &MacsHeader { nodes, awaited: awaited.0, early: *early, omits_body, zero: [0; 6] });
         put_authenticator(out, macs);
+        omitted_body.iter().for_each(|digest| put(out, &DigestHeader { bytes: digest.0 }));
     }
 }
 
@@ -207,10 +227,14 @@ fn take_proposals(
         proposal.signature = take_signature(bytes)?;
     }
     for proposal in &mut proposals {
-        let MacsHeader { nodes, awaited, early, zero } = take(bytes)?;
+        let MacsHeader { nodes, awaited, early, omits_body, zero } = take(bytes)?;
         codec::all_zero(&zero)?;
         proposal.early = early;
         (proposal.macs, proposal.awaited) = (take_authenticator(NodeSet(nodes), bytes)?, NodeSet(awaited));
+        if omits_body {
+            let DigestHeader { bytes } = take(bytes)?;
+            proposal.omitted_body = Some(Digest(bytes));
+        }
     }
     Ok(proposals)
 }
@@ -262,9 +286,8 @@ pub(super) fn encode(out: &mut HeaderBuffer, message: &Message) -> u8 {
             if *wants_reply { IDLE_WANTS_REPLY } else { IDLE }
         }
         Message::Decided { .. } | Message::Want { .. } | Message::Have { .. } => encode_values(out, message),
-        Message::Request { batch } => {
-            put_batch(out, batch, 0);
-            REQUEST
+        Message::Request { .. } | Message::Body { .. } | Message::Holds { .. } => {
+            encode_request(out, message)
         }
         Message::ChunkRequest { .. } | Message::Chunk { .. } => encode_chunk(out, message),
         Message::Shown { .. } => SHOWN,
@@ -272,6 +295,36 @@ pub(super) fn encode(out: &mut HeaderBuffer, message: &Message) -> u8 {
         Message::EpochVote(_) => EPOCH_VOTE,
         Message::EpochCertificate(_) => EPOCH_CERTIFICATE,
     }
+}
+
+fn encode_request(out: &mut HeaderBuffer, message: &Message) -> u8 {
+    match message {
+        Message::Request { batch } | Message::Body { batch } => {
+            put_batch(out, batch, 0);
+            if matches!(message, Message::Body { .. }) { BODY } else { REQUEST }
+        }
+        Message::Holds { view, body: BodyId { origin, sequence, digest } } => {
+            let (view, sequence, digest, origin) = (view.0, *sequence, digest.0, origin.0);
+            put(out, &HoldsHeader { view, sequence, digest, origin, zero: [0; 7] });
+            HOLDS
+        }
+        _ => unreachable!("the caller has looked"),
+    }
+}
+
+fn decode_request(kind: u8, bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<Message, CodecError> {
+    if kind == HOLDS {
+        let HoldsHeader { view, sequence, digest, origin, zero } = take(bytes)?;
+        codec::all_zero(&zero)?;
+        let body = BodyId { origin: NodeId(origin), sequence, digest: Digest(digest) };
+        return Ok(Message::Holds { view: View(view), body });
+    }
+    let header: BatchHeader = take(bytes)?;
+    let batch: Batch = header.batch(bytes, bodies)?;
+    if header.attempt() != 0 {
+        return Err(CodecError::Malformed);
+    }
+    Ok(if kind == BODY { Message::Body { batch } } else { Message::Request { batch } })
 }
 
 fn put_checkpoint(out: &mut HeaderBuffer, vote: &Vote, signature: &Signature, kept: bool) {
@@ -378,11 +431,7 @@ pub(super) fn decode(
             Ok(Message::Idle { status: take_status(bytes)?, wants_reply: kind != IDLE })
         }
         DECIDED | WANT | HAVE => decode_values(kind, count, bytes, bodies),
-        REQUEST => {
-            let header: BatchHeader = take(bytes)?;
-            let batch: Batch = header.batch(bytes, bodies)?;
-            if header.attempt() == 0 { Ok(Message::Request { batch }) } else { Err(CodecError::Malformed) }
-        }
+        REQUEST | BODY | HOLDS => decode_request(kind, bytes, bodies),
         CHUNK_REQUEST | CHUNK => decode_chunk(kind, bytes, bodies),
         SHOWN => Ok(Message::Shown { proposals: body_of(true, bodies)? }),
         ACCUSE => Ok(Message::Accuse { proof: body_of(true, bodies)? }),
@@ -463,7 +512,7 @@ pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
             f(&cosignature.body());
         }
         Message::EpochCertificate(certificate) => f(&certificate.body()),
-        Message::Request { batch } => f(&batch.body),
+        Message::Request { batch } | Message::Body { batch } => f(&batch.body),
         Message::ChunkRequest { ranges: body, .. }
         | Message::Chunk { body, .. }
         | Message::Shown { proposals: body }

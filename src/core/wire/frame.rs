@@ -106,6 +106,7 @@ impl Priority {
             | pbft::Message::Decided { .. }
             | pbft::Message::Have { .. }
             | pbft::Message::Request { .. }
+            | pbft::Message::Body { .. }
             | pbft::Message::Shown { .. }
             | pbft::Message::Accuse { .. }
             | pbft::Message::EpochCertificate(_)
@@ -124,6 +125,7 @@ impl Priority {
             | pbft::Message::Status(_)
             | pbft::Message::Idle { .. }
             | pbft::Message::Want { .. }
+            | pbft::Message::Holds { .. }
             | pbft::Message::ChunkRequest { .. } => Priority::Urgent,
         }
     }

@@ -8,7 +8,7 @@
 //! that. Signatures are on batches (by their origin), pre-prepares, checkpoints and view-change messages.
 
 use super::{Batch, Entry, EntryKind};
-use crate::base::{Body, Digest, GroupId, NodeSet, Slot, Stamp, View};
+use crate::base::{Body, Digest, GroupId, NodeId, NodeSet, Slot, Stamp, View};
 use crate::crypto::{Authenticator, Cosignature, HybridSignature, Signature};
 
 pub use super::bft::signed_by_origins;
@@ -33,6 +33,35 @@ pub struct Proposal {
     /// Whether the primary sent this before it was durable in the primary's own log. It then assigns the
     /// value, but does not count as the primary's prepare.
     pub early: bool,
+    /// The digest of the entry's body, if that is left out because the receiver [holds](Message::Holds) it.
+    pub omitted_body: Option<Digest>,
+}
+
+impl Proposal {
+    /// The slot and the digest of its value, also if the body is left out.
+    pub fn vote(&self) -> Vote {
+        Vote { slot: self.entry.slot, digest: digest_with(&self.entry, BodyId::of_proposal(self).digest) }
+    }
+}
+
+/// Names the body of one batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BodyId {
+    /// The member that has submitted the batch.
+    pub origin: NodeId,
+    /// The batch's sequence number, because an origin may submit the same commands again.
+    pub sequence: u64,
+    pub digest: Digest,
+}
+
+impl BodyId {
+    pub fn of_batch(batch: &Batch) -> BodyId {
+        BodyId { origin: batch.origin.node, sequence: batch.sequence, digest: batch.body.digest() }
+    }
+    pub fn of_proposal(Proposal { entry, omitted_body, .. }: &Proposal) -> BodyId {
+        let digest = omitted_body.unwrap_or(entry.body.digest());
+        BodyId { origin: entry.origin.node, sequence: entry.sequence, digest }
+    }
 }
 
 /// A message of a PBFT group.
@@ -112,6 +141,13 @@ pub enum Message {
         /// The batch to be ordered.
         batch: Batch,
     },
+    /// The body of a large batch, which its origin sends to the backups. Needs feature level 6.
+    Body {
+        /// The batch, without its signature.
+        batch: Batch,
+    },
+    /// A backup tells the primary of `view` that it keeps a body until the pre-prepare comes.
+    Holds { view: View, body: BodyId },
     /// Requests a chunk of the state at a certified checkpoint: either of its manifest (the digests of its
     /// ranges), or of some of its ranges.
     ChunkRequest {
@@ -307,6 +343,10 @@ impl Note {
 /// may be decided in different views. It covers the body through the body's digest, so each node hashes a
 /// batch only once.
 pub fn digest(entry: &Entry) -> Digest {
+    digest_with(entry, entry.body.digest())
+}
+
+fn digest_with(entry: &Entry, of_body: Digest) -> Digest {
     let mut hasher = blake3::Hasher::new_derive_key("quorate v1 pbft value");
     // The term is zero in a correct value. Hash it anyway, so that a value that differs only in its term gets
     // another digest.
@@ -317,7 +357,7 @@ pub fn digest(entry: &Entry) -> Digest {
     hasher.update(&entry.origin.boot.to_le_bytes());
     hasher.update(&entry.sequence.to_le_bytes());
     hasher.update(&entry.min_pending.to_le_bytes());
-    hasher.update(&entry.body.digest().0);
+    hasher.update(&of_body.0);
     // Omit the memory limit if there is none. Existing logs hold digests from before this field was added.
     if entry.memory_mib_max != 0 {
         hasher.update(&entry.memory_mib_max.to_le_bytes());

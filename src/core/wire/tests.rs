@@ -277,6 +277,7 @@ fn proposal() -> impl Strategy<Value = pbft::Proposal> {
         macs,
         awaited: awaited(n),
         early: n % 2 == 0,
+        omitted_body: (n % 3 == 0).then_some(Digest([n as u8; 32])),
     };
     (entry(), any::<u64>(), macs()).prop_map(proposal)
 }
@@ -303,6 +304,10 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
         (any::<u64>(), votes()).prop_map(|(view, votes)| M::Prepare { view: View(view), votes }),
         (any::<u64>(), votes()).prop_map(|(view, votes)| M::Commit { view: View(view), votes }),
         mac_votes(),
+        (any::<(u64, u8)>(), vote()).prop_map(|((view, origin), vote)| M::Holds {
+            view: View(view),
+            body: pbft::BodyId { origin: NodeId(origin), sequence: vote.slot.0, digest: vote.digest }
+        }),
         (vote(), any::<(u64, bool)>()).prop_map(|(vote, (n, kept))| M::Checkpoint {
             vote,
             signature: signature(n),

@@ -679,6 +679,8 @@ impl Agent for ReplicaAgent {
     /// cluster, still starts an election.
     fn start(&mut self, _slot: u8, driver: &mut dyn Driver) -> io::Result<()> {
         self.now = driver.now();
+        // Until the monitor knows the feature level.
+        self.shard.may_share_bodies = false;
         self.publish_members();
         self.start_read_modes(driver);
         self.host(driver.now());

@@ -243,6 +243,14 @@ impl<E: ProtocolExt> GroupReplica<E> {
         }
         self.take_output(before, out);
     }
+    /// Like `step`, for `ProtocolExt::share_body`.
+    pub(super) fn share_body(&mut self, now: Instant, batch: &Batch, out: &mut Outbox) {
+        let before = out.last_ticket();
+        if !self.is_suspended {
+            self.engine.share_body(now, batch, out);
+        }
+        self.take_output(before, out);
+    }
     /// Ends the core's turn.
     pub(super) fn settle(&mut self, now: Instant, out: &mut Outbox) {
         let before = out.last_ticket();

@@ -124,6 +124,8 @@ pub struct Shard<E> {
     /// A time that the clocks of a majority have not passed, while they are known.
     pub(super) clock_ceiling: Option<Stamp>,
     pub(super) read_policy: ReadPolicy,
+    /// Whether all peers understand the messages of `share_body`.
+    pub(super) may_share_bodies: bool,
     deadlines: Deadlines,
     pub(super) pauses: pauses::Pauses,
     /// The groups that the next `settle` must cover. It may contain duplicates.
@@ -193,6 +195,7 @@ impl<E: ProtocolExt> Shard<E> {
             yield_again_at: Instant::ZERO,
             markers: 0,
             suspended: SortedSet::new(),
+            may_share_bodies: true,
         }
     }
 

@@ -16,7 +16,7 @@ use quorate_consensus::pbft::slots::{OPEN_OF_BACKUP, VALUES_MAX};
 use quorate_consensus::pbft::{Options, Pbft};
 use quorate_core::base::{Body, Digest, NodeId, NodeSet, Slot, SortedMap, View};
 use quorate_core::wire::pbft::{
-    Certificate, Change, Collected, MacVotes, Message, Phase, SignedProposals, Vote, digest,
+    Certificate, Change, Collected, MacVotes, Message, Phase, SignedProposals, Vote,
 };
 use quorate_core::wire::{Entry, EntryKind, Message as Any};
 use quorate_replica::replica::Effects;
@@ -112,7 +112,7 @@ impl PbftChecks {
         match message {
             Message::PrePrepare { view, proposals, .. } => {
                 for proposal in proposals {
-                    let vote = Vote { slot: proposal.entry.slot, digest: digest(&proposal.entry) };
+                    let vote = proposal.vote();
                     if !proposal.early {
                         self.accepts(host, *view, vote);
                     }
@@ -360,7 +360,7 @@ mod tests {
         (hosts, checks)
     }
     fn vote(slot: u64, text: &'static [u8]) -> Vote {
-        Vote { slot: Slot(slot), digest: digest(&entry(0, slot, text)) }
+        Vote { slot: Slot(slot), digest: quorate_core::wire::pbft::digest(&entry(0, slot, text)) }
     }
     /// Writes these notes to the node's disk.
     fn write(host: &mut Host, notes: Vec<Note>) {

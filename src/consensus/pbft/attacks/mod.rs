@@ -9,6 +9,7 @@
 //! coordinates the faulty nodes and delays the correct ones, but cannot forge a correct node's MAC or
 //! signature. A message's *fate* is whether it is delivered, delayed or lost.
 
+mod bodies;
 mod changes;
 mod checkpoints;
 mod decisions;
@@ -37,7 +38,7 @@ use quorate_core::base::{Arrange, GROUP_ONE, GroupId, Instant, NodeId, NodeSet, 
 use quorate_core::crypto::{Keyring, Mac, Signature};
 use quorate_core::wire::Message as Any;
 use quorate_core::wire::pbft::{
-    Change, MacVotes, Message, Phase, Proposal, Status, Vote, digest, signed_checkpoint, signed_proposals,
+    Change, MacVotes, Message, Phase, Proposal, Status, Vote, signed_checkpoint, signed_proposals,
 };
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -65,6 +66,8 @@ fn make(attack: Attack, context: &mut AttackContext) -> Option<Box<dyn Strategy>
         Attack::FalseReplies => Box::new(replies::FalseReplies),
         Attack::Greedy => Box::new(greedy::Greedy::new(context)),
         Attack::SmallBatches => Box::new(small_batches::SmallBatches),
+        Attack::WithheldBodies => Box::new(bodies::FalseBodies::new(false)),
+        Attack::VariedBodies => Box::new(bodies::FalseBodies::new(true)),
         Attack::BadShares | Attack::BadShards | Attack::BadCiphertexts | Attack::FalseClocks => return None,
     })
 }
@@ -354,8 +357,7 @@ pub fn sign(keys: &Keyring, message: Message) -> Message {
 fn sign_in(group: GroupId, keys: &Keyring, message: Message) -> Message {
     match message {
         Message::PrePrepare { view, proposals, signature } => {
-            let vote = |p: &Proposal| Vote { slot: p.entry.slot, digest: digest(&p.entry) };
-            let votes: Vec<Vote> = proposals.iter().map(vote).collect();
+            let votes: Vec<Vote> = proposals.iter().map(Proposal::vote).collect();
             let is_signed = signature != Signature::NONE;
             let own = || keys.sign(&signed_proposals(group, view, &votes));
             let signature = if is_signed { own() } else { Signature::NONE };
@@ -418,7 +420,8 @@ mod tests {
     #[test]
     fn mac_votes_stay_unchanged_unless_the_attack_targets_votes() {
         let (members, attacker) = ((1..=7).map(NodeId).collect(), NodeId(4));
-        let votes = vec![Vote { slot: Slot(1), digest: digest(&Default::default()) }];
+        let votes =
+            vec![Vote { slot: Slot(1), digest: quorate_core::wire::pbft::digest(&Default::default()) }];
         let mac_votes =
             MacVotes { phase: Phase::Prepare, view: View(0), votes, macs: vec![Mac::default(); 7] };
         let wanted = outbound(attacker, NodeId(1), Message::MacVotes(mac_votes));
@@ -439,7 +442,10 @@ mod tests {
         let mut attackers = PbftAttackers::new(Prng::from_seed(1), 4, Options::default(), keys, &attacks);
         let received = Message::Prepare {
             view: View(1),
-            votes: vec![Vote { slot: Slot(1), digest: digest(&Default::default()) }],
+            votes: vec![Vote {
+                slot: Slot(1),
+                digest: quorate_core::wire::pbft::digest(&Default::default()),
+            }],
         };
         // Lets the attackers overhear `count` messages, and counts the requests and other messages that they
         // send.

@@ -138,7 +138,8 @@ pub fn mutate(mut message: Message, choice: u64) -> Message {
         },
         Message::Want { votes } => list(votes, how, one_vote),
         Message::Have { entries } => list(entries, how, an_entry),
-        Message::Request { batch } => match choice % 8 {
+        Message::Holds { body, .. } => number(&mut body.sequence, how),
+        Message::Request { batch } | Message::Body { batch } => match choice % 8 {
             0 => node(&mut batch.origin.node, how),
             1 => number(&mut batch.origin.boot, how),
             2 => batch.origin.lane = batch.origin.lane.wrapping_sub(1),

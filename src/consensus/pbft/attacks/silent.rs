@@ -57,6 +57,7 @@ fn kind_of(message: &Any) -> Option<u8> {
         Message::NewView(_) => 5,
         Message::Status(_) | Message::Idle { .. } | Message::Decided { .. } | Message::Have { .. } => 6,
         Message::Want { .. } | Message::Request { .. } | Message::Shown { .. } => return None,
+        Message::Body { .. } | Message::Holds { .. } => return None,
         Message::Accuse { .. }
         | Message::EpochVote(_)
         | Message::CosignedEpochVote(..)

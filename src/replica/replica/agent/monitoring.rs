@@ -47,6 +47,7 @@ impl ReplicaAgent {
             self.shard.vote(GROUP_ONE, vote);
         }
         let level = monitor.level();
+        self.shard.may_share_bodies = quorate_core::base::level::V6 <= level;
         self.raise_groups(now, level);
         self.vote_for_quotas(now);
         self.review_memory(now, shared);

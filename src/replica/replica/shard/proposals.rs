@@ -70,6 +70,9 @@ impl<E: ProtocolExt> Shard<E> {
         if to != me {
             self.outbox.enter(group);
             replica.step(now, Input::Request { from: me, batch: batch.clone() }, &mut self.outbox);
+            if attempt == 1 && self.may_share_bodies {
+                replica.share_body(now, batch, &mut self.outbox);
+            }
         }
         if 1 < attempt {
             for other in members.iter().filter(|other| ![me, to].contains(other)) {
