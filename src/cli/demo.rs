@@ -35,7 +35,7 @@ pub struct DemoArgs {
     /// Directory for the cluster; an existing cluster in it is restarted [default: a temporary directory, removed on exit]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Node K listens on P+K (clients), P+100+K (peers) and P+200+K (admin endpoint) [default: 7000]
+    /// Node K listens on P+K (clients), P+100+K (peers), P+200+K (admin endpoint) and a cluster port, as with init [default: 7000]
     #[arg(long, value_name = "P")]
     base_port: Option<u16>,
     /// Consensus protocol [default: raft]

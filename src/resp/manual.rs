@@ -18,7 +18,10 @@ static DIFFERENT: &[(&str, &str)] = &[
         "cluster",
     ),
     ("Every node [answers it](../using/clients.md#failover-with-sentinel), for every user.", "sentinel"),
-    ("Works without cluster mode, and changes nothing.", "readonly readwrite"),
+    (
+        "Decides whether the [cluster port](../using/clients.md#cluster-clients) redirects reads, and changes nothing elsewhere.",
+        "readonly readwrite",
+    ),
     (
         "`SET` changes only `slowlog-log-slower-than`, `slowlog-max-len` (at most 4,096) and `notify-keyspace-events`, on all \
          nodes and durably, and not inside `MULTI`. `RESETSTAT` resets only the statistics of commands, errors and keys.",

@@ -18,6 +18,6 @@ ENV QUORATE_PEER__LISTEN=0.0.0.0:7101
 ENV QUORATE_ADMIN__LISTEN=0.0.0.0:7201
 # A bundle sets placement.cores = "auto". That would pin within a cpuset, which may be a pool that other containers share.
 ENV QUORATE_PLACEMENT__PIN=false
-EXPOSE 7001 7101 7101/udp 7201
+EXPOSE 7001 17001 7101 7101/udp 7201
 ENTRYPOINT ["quorate"]
 CMD ["install", "/run/secrets/bundle", "--dir", "/data", "--run"]

@@ -9,6 +9,7 @@ spec:
   selector: {app: quorate}
   ports:
     - {name: client, port: 7001}
+    - {name: cluster, port: 17001}
     - {name: peer, port: 7101}
     - {name: admin, port: 7201}
 ---
@@ -92,6 +93,7 @@ spec:
             - secretRef: {name: quorate-backup, optional: true}
           ports:
             - {name: client, containerPort: 7001}
+            - {name: cluster, containerPort: 17001}
             - {name: peer, containerPort: 7101}
             - {name: admin, containerPort: 7201}
           # The admin endpoint opens after `restore-node` has ended and the log is read. A restart would only begin both anew, so this allows a week.

@@ -35,7 +35,7 @@ pub(super) struct TargetArgs {
     /// Number of nodes, 1 to 63 [default: as many as before; for force-new-cluster without regions, 1, or 4 with PBFT or HoneyBadger classes]
     #[arg(long, value_name = "N")]
     nodes: Option<usize>,
-    /// Node K listens on P+K (clients), P+100+K (peers) and P+200+K (admin endpoint)
+    /// Node K listens on P+K (clients), P+100+K (peers), P+200+K (admin endpoint) and a cluster port, as with init
     #[arg(long, value_name = "P", default_value_t = 7000)]
     base_port: u16,
     /// One host name or IP address per node, in id order, separated by commas or spaces [default: all on 127.0.0.1]

@@ -157,6 +157,42 @@ fn tentative_writes_take_effect_with_the_commit_unless_they_are_discarded() {
     }
 }
 
+/// Three pipelines append their numbers to `a`. Number 3 is ordered before 1, and 2 is not ordered yet.
+fn with_pipelines() -> Store {
+    let mut store = Store::new(OPTIONS);
+    for id in [1, 2, 3] {
+        let exclusive = part("a", &batch(&format!("APPEND a {id}")));
+        let part = Part { kind: PartKind::Pipeline, ..Part::decode(&exclusive).unwrap() };
+        send(&mut store, 1000, (id, Verb::Enqueue, 1), &part.encode());
+    }
+    for id in [3, 1] {
+        send(&mut store, 1000, (id, Verb::Order, 0), &[]);
+    }
+    store
+}
+
+/// The fixture is a snapshot of `with_pipelines`. Never regenerate it.
+#[test]
+fn pipelines_run_in_the_order_of_their_positions() {
+    std::fs::write(
+        "/tmp/w/pipelines.hex",
+        quorate_core::base::hex::to_hex(&crate::tests::transactions::snapshot(&mut with_pipelines())) + "\n",
+    )
+    .unwrap(); //TEMP
+    for mut store in [with_pipelines(), restore(&from_hex(include_str!("pipelines.hex").trim()).unwrap())] {
+        assert_eq!(apply_batch(&mut store, Stamp(1001), 0, batch("GET a")).bytes, LOCKED);
+        assert_eq!(send(&mut store, 1001, (2, Verb::Commit, 0), &[]), Status::Wait.reply(0, &[]));
+        let order = [[3; 18], [1; 18], [2; 18]].concat();
+        let item = [b"$54\r\n", &order[..], b"\r\n"].concat();
+        assert_eq!(send(&mut store, 1001, (2, Verb::Order, 0), &[]), Status::Ok.reply(1, &item));
+        for (id, length) in [(2, 3), (1, 2), (3, 1)] {
+            let commit = Message { extra: &order[..18 * length], ..Message::new(Verb::Commit, [id; 18]) };
+            let reply = apply_batch(&mut store, Stamp(1001), 0, commit.encode()).bytes;
+            assert_eq!(reply, Status::Ok.reply(1, format!(":{length}\r\n").as_bytes()));
+        }
+    }
+}
+
 /// A commit adds its part's amount to the group's balance. The amount follows the other arguments of a part,
 /// and the balance is in snapshots. Never change these bytes.
 #[test]
