@@ -26,7 +26,7 @@ impl ReplicaAgent {
     /// Announces everything to those of `to` that are linked.
     pub(super) fn announce_leaders(&mut self, now: Instant, to: NodeSet) {
         self.announced_terms.retain(|_, (_, at)| now.since(*at) < BELIEVED_FOR);
-        let groups = self.hosting.groups.catalog.default_class().groups();
+        let groups = self.hosting.groups.hosted(self.hosting.shard).map(|group| group.id);
         let led = Vec::from_iter(groups.filter_map(|id| Some((id, self.term_to_announce(id)?))));
         led.chunks(GROUPS_PER_MESSAGE).for_each(|some| self.announce(to, some));
         if led.is_empty() && self.hosting.shard == 0 && self.cluster_port() != 0 {
@@ -45,7 +45,7 @@ impl ReplicaAgent {
     /// The term in which this shard leads a partition of the default class, if a linked node has no replica.
     fn term_to_announce(&self, id: GroupId) -> Option<u64> {
         let (groups, replica) = (&self.hosting.groups, self.shard.replica(id)?);
-        let is_news = groups.catalog.default_class().ids().contains(&id.0)
+        let is_news = groups.all.get(&id)?.class.prefix.is_empty()
             && replica.engine.is_leader()
             && !self.linked.without(replica.members()).is_empty();
         is_news.then(|| replica.engine.standing().term)
