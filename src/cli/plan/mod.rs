@@ -41,6 +41,16 @@ pub(super) struct PlanArgs {
     /// Number of nodes; with --regions, in each region [default: 5; 3 with --regions]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX as i64))]
     nodes: Option<u8>,
+    /// Nodes that hold each partition [default: all]
+    #[arg(long, value_name = "R", value_parser = clap::value_parser!(u8).range(1..), requires = "nodes")]
+    #[arg(conflicts_with_all = ["regions", "html"])]
+    replicas: Option<u8>,
+    /// Send load to all replicas of a partition, not only to its leader
+    #[arg(long)]
+    spread: bool,
+    /// What each node can send to its peers, such as 100Mbit or 25Gbit [default: 10Gbit with --cores]
+    #[arg(long, value_name = "RATE", value_parser = parse_bandwidth)]
+    bandwidth: Option<u64>,
     /// Number of regions. The clients and their keys are in the first, and --wan slows only the links between regions
     #[arg(long, value_name = "R", value_parser = clap::value_parser!(u8).range(2..=NODES_MAX as i64))]
     #[arg(conflicts_with_all = ["tolerate", "tolerate_byzantine"])]
@@ -57,8 +67,8 @@ pub(super) struct PlanArgs {
     /// Shards per node, which divide --cores among their threads [default: 1; with a target, more if one cannot carry the rate]
     #[arg(long, value_name = "S", value_parser = clap::value_parser!(u8).range(1..=64))]
     shards: Option<u8>,
-    /// Partitions of the keys. Each connection uses one, at its leader [default: one for each shard]
-    #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=64))]
+    /// Partitions of the keys. Each connection uses one, at its leader [default: one for each shard; with --replicas, as for `init`]
+    #[arg(long, value_name = "K", value_parser = clap::value_parser!(u8).range(1..=128))]
     partitions: Option<u8>,
     /// The median time of a synced write [default: the calibrated one]
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
@@ -115,6 +125,20 @@ fn parse_time(text: &str) -> Result<Duration, String> {
     units::parse_duration(text).ok_or_else(|| "write a time with its unit, such as 200us or 2ms".into())
 }
 
+/// Returns bytes per second.
+fn parse_bandwidth(text: &str) -> Result<u64, String> {
+    let lower = text.trim().to_ascii_lowercase();
+    let (number, unit) = lower.split_at(lower.find(|it: char| it.is_ascii_alphabetic()).unwrap_or(0));
+    let factor = match unit.trim_end_matches("/s") {
+        "mbit" | "mbps" => 1e6,
+        "gbit" | "gbps" => 1e9,
+        _ => f64::NAN,
+    };
+    let bits = number.trim().parse::<f64>().map(|number| number * factor).ok().filter(|bits| 1e6 <= *bits);
+    bits.map(|bits| (bits / 8.0) as u64)
+        .ok_or_else(|| "write at least 1Mbit, such as 100Mbit or 2.5Gbit".into())
+}
+
 pub(super) fn run(args: &PlanArgs, output: Output) -> Result<(), Failure> {
     if let Some(Tool::Calibrate(args)) = &args.tool {
         return calibrate::run(args, output);
@@ -135,7 +159,8 @@ pub(super) fn run(args: &PlanArgs, output: Output) -> Result<(), Failure> {
 
 impl PlanArgs {
     fn partitions(&self, setup: &Setup) -> usize {
-        self.partitions.map_or(setup.shards, usize::from)
+        let usual = if setup.replicas.is_some() { 12.max(2 * setup.nodes) } else { setup.shards };
+        self.partitions.map_or(usual, usize::from)
     }
 
     fn predict(&self, setup: &Setup, model: &Model) -> Prediction {
@@ -173,6 +198,9 @@ impl PlanArgs {
         let setup = Setup {
             protocol,
             nodes: nodes.or(self.nodes.map(usize::from)).unwrap_or(usual) * regions,
+            replicas: self.replicas.map(usize::from),
+            is_spread: self.spread,
+            bandwidth: self.bandwidth,
             regions,
             shards: self.shards.map_or(1, usize::from),
             cores: cores.map(usize::from),
@@ -196,10 +224,20 @@ impl PlanArgs {
                 "these flags make {} nodes, but a cluster has at most {NODES_MAX}; lower --nodes",
                 setup.nodes
             ),
-            _ if self.partitions.is_some_and(|count| setup.connections < count.into()) => format!(
-                "{} connections would leave some partitions idle; raise --connections to at least --partitions",
-                setup.connections
-            ),
+            _ if setup.replicas.is_some_and(|replicas| setup.nodes < replicas) => {
+                format!("--replicas is above the {} nodes; lower it, or raise --nodes", setup.nodes)
+            }
+            _ if setup.replicas.is_some_and(|replicas| self.partitions(&setup) * replicas < setup.nodes) => {
+                format!("some of the {} nodes would hold no partition; raise --partitions", setup.nodes)
+            }
+            _ if self.partitions.or(self.replicas).is_some()
+                && setup.connections < self.partitions(&setup) =>
+            {
+                format!(
+                    "{} connections would leave some partitions idle; raise --connections to at least --partitions",
+                    setup.connections
+                )
+            }
             _ if setup.rate == Some(0) => "--rate is 0; give at least 1, or `max`".into(),
             _ if DELAY_MAX < slowest => format!(
                 "a delay of {slowest:?} is above the planner's limit of {DELAY_MAX:?}; lower --wan or --disk-latency"

@@ -29,7 +29,8 @@ pub(super) fn describe(setup: &Setup) -> String {
         None => "on one host with the load generator".to_string(),
     };
     let shards = if setup.shards == 1 { String::new() } else { format!(", {} shards", setup.shards) };
-    format!("{}, {} nodes{regions}, {hosts}{shards}", setup.protocol.kind().name(), setup.nodes)
+    let replicas = setup.replicas.map_or(String::new(), |count| format!(", {count} replicas"));
+    format!("{}, {} nodes{regions}, {hosts}{shards}{replicas}", setup.protocol.kind().name(), setup.nodes)
 }
 
 pub(super) fn caveat(model: &Model) -> String {
@@ -140,6 +141,14 @@ pub(super) fn to_text(setup: &Setup, estimate: &Estimate, model: &Model) -> Stri
                 megabytes(prediction.log_bytes_per_s)
             ),
         ),
+        (
+            "CPU/command",
+            format!(
+                "{} over all nodes, {} on the busiest",
+                duration(prediction.cpu_us_per_op),
+                duration(prediction.busiest_cpu_us_per_op)
+            ),
+        ),
         ("memory", format!("{} per node{on_disk}", megabytes(prediction.memory_bytes as f64))),
         ("utilization", shares.map(|(name, share)| format!("{name} {:.0} %", share * 100.0)).join(", ")),
         ("bottleneck", format!("{}: {}", prediction.bottleneck, explain(prediction))),
@@ -155,6 +164,7 @@ pub(super) fn to_json(setup: &Setup, estimate: &Estimate, model: &Model) -> Valu
         "calibration": model.file,
         "protocol": setup.protocol.kind().name(),
         "nodes": setup.nodes,
+        "replicas": setup.replicas.unwrap_or(setup.nodes),
         "regions": setup.regions,
         "cores": setup.cores,
         "shards": setup.shards,
@@ -168,6 +178,7 @@ pub(super) fn to_json(setup: &Setup, estimate: &Estimate, model: &Model) -> Valu
         "memory_bytes_per_node": prediction.memory_bytes,
         "memory_bytes_min_per_node": memory_bytes_min(setup, prediction),
         "cpu_us_per_op": prediction.cpu_us_per_op,
+        "busiest_node_cpu_us_per_op": prediction.busiest_cpu_us_per_op,
         "utilization": prediction.utilization,
         "bottleneck": prediction.bottleneck,
         "threads_per_shard": setup.threads_per_shard(),

@@ -39,8 +39,13 @@ const COMMAND_BYTES: f64 = 24.0;
 pub struct Setup {
     /// The protocol of its groups.
     pub protocol: ProtocolName,
-    /// The members of each group.
     pub nodes: usize,
+    /// The members of each partition; `None` for all nodes.
+    pub replicas: Option<usize>,
+    /// Whether clients connect to all members of a partition, and not only to its leader.
+    pub is_spread: bool,
+    /// The bytes per second that each node can send; `None` for 10 Gbit/s, or no limit on a shared host.
+    pub bandwidth: Option<u64>,
     /// The regions over which the members are spread evenly. The clients are in the first.
     pub regions: usize,
     /// The shards of each node. Each runs one group, with an equal share of the keys.
@@ -94,6 +99,8 @@ pub struct Prediction {
     pub memory_bytes: u64,
     /// The CPU time of all nodes per command.
     pub cpu_us_per_op: f64,
+    /// The CPU time of the busiest node per command of the whole load.
+    pub busiest_cpu_us_per_op: f64,
     /// How busy each kind of resource is.
     pub utilization: Utilization,
     /// What limits the throughput: `cpu`, `thread`, `disk`, `network`, `generator`, `latency`, or `none` if the offered rate is met.
@@ -146,6 +153,9 @@ impl Setup {
         Setup {
             protocol,
             nodes,
+            replicas: None,
+            is_spread: false,
+            bandwidth: None,
             regions: 1,
             shards: 1,
             cores: None,
@@ -185,7 +195,45 @@ impl Setup {
         calibration: &Calibration,
         roles: &RoleFactors,
     ) -> Prediction {
-        threshold::with_stand_in(|| model::Model::new(self, partitions, calibration, roles).run())
+        match self.replicas.filter(|replicas| *replicas < self.nodes) {
+            Some(replicas) => self.predict_sets(replicas, partitions, calibration, roles),
+            None => {
+                threshold::with_stand_in(|| model::Model::new(self, partitions, calibration, roles).run())
+            }
+        }
+    }
+
+    /// Simulates `replicas` of the nodes with their share of the partitions and of the load. The other nodes
+    /// do the same work beside them.
+    fn predict_sets(
+        &self,
+        replicas: usize,
+        partitions: usize,
+        calibration: &Calibration,
+        roles: &RoleFactors,
+    ) -> Prediction {
+        let sets = self.nodes as f64 / replicas as f64;
+        let share = |whole: u64| ((whole as f64 / sets).round() as u64).max(1);
+        let set = Setup {
+            nodes: replicas,
+            rate: self.rate.map(share),
+            connections: share(self.connections as u64) as usize,
+            keys: share(self.keys),
+            ..self.clone()
+        };
+        // On a shared host, a set gets its share of the cores and of the disk.
+        let crowding = if self.cores.is_none() { sets } else { 1.0 };
+        let host = Calibration {
+            slowdown: calibration.slowdown * crowding,
+            disk_bytes_per_s: calibration.disk_bytes_per_s / crowding,
+            ..calibration.clone()
+        };
+        let mut whole = set.predict_with_roles(share(partitions as u64) as usize, &host, roles);
+        let offered = self.rate.filter(|_| whole.bottleneck == "none");
+        whole.per_second = offered.map_or(whole.per_second * sets, |rate| rate as f64);
+        whole.busiest_cpu_us_per_op /= sets;
+        whole.threads.iter_mut().for_each(|thread| thread.cpu_us_per_op /= sets * crowding);
+        whole
     }
 
     /// The value of `placement.cores`.
@@ -199,10 +247,10 @@ impl Setup {
     }
 
     /// The shard that a connection talks to, as an index among the shards of all nodes: that of its
-    /// partition's leader or, in a leaderless protocol, of each node of the first region in turn.
+    /// partition's leader or, in a leaderless protocol or with `is_spread`, of each node of the first region in turn.
     fn entry(&self, connection: usize, partitions: usize) -> usize {
         let partition = connection % partitions;
-        let index = match self.protocol.capabilities().is_leaderless() {
+        let index = match self.is_spread || self.protocol.capabilities().is_leaderless() {
             true => connection / partitions % (self.nodes / self.regions),
             false => self.leader_of(partition / self.shards),
         };

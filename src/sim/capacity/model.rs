@@ -21,7 +21,7 @@ use std::time::Duration;
 /// A link between two hosts of one region.
 const LOCAL: Link =
     Link { latency: Duration::from_micros(100), jitter: Duration::from_micros(50), bandwidth: None };
-/// A host's network card sends 10 Gbit/s.
+/// A host's network card sends 10 Gbit/s by default.
 const CARD_BYTES_PER_S: f64 = 1.25e9;
 /// A phase of a run ends after this much simulated time, whatever it has completed.
 const PHASE_MAX: Duration = Duration::from_secs(30);
@@ -75,8 +75,6 @@ struct Machine {
     /// The threads that wait for a core.
     waiting: VecDeque<usize>,
     disk: Channel,
-    /// The network card.
-    card: Channel,
 }
 
 pub(super) struct Model<'a> {
@@ -100,6 +98,8 @@ pub(super) struct Model<'a> {
     /// The factor on all work that `SHARD_DOUBLING` gives.
     shard_overhead: f64,
     machines: Vec<Machine>,
+    /// The network card of each member.
+    cards: Vec<Channel>,
     partitions: usize,
     /// The thread that each connection talks to.
     entries: Vec<usize>,
@@ -175,6 +175,7 @@ impl<'a> Model<'a> {
                 Some(cores) => (0..=setup.nodes).map(|_| machine(cores)).collect(),
                 None => vec![machine(calibration.cores)],
             },
+            cards: vec![Channel::default(); setup.nodes],
             links: SortedMap::new(),
             arrivals: SortedMap::new(),
             work: Work::default(),
@@ -216,7 +217,7 @@ impl<'a> Model<'a> {
         self.generator.reset();
         (self.work, self.bytes) = (Work::default(), vec![[0; 2]; self.setup.nodes]);
         self.threads.iter_mut().for_each(|thread| thread.busy_ns = 0);
-        let of_machines = self.machines.iter_mut().flat_map(|machine| [&mut machine.disk, &mut machine.card]);
+        let of_machines = self.machines.iter_mut().map(|machine| &mut machine.disk).chain(&mut self.cards);
         let helpers = self.helpers.iter_mut().flatten();
         self.member_us.fill([0.0; ROLES]);
         of_machines.chain(self.links.values_mut()).chain(helpers).for_each(|channel| channel.busy_ns = 0);
@@ -375,9 +376,12 @@ impl<'a> Model<'a> {
     fn send(&mut self, from: usize, to: usize, bytes: usize) -> Instant {
         let members = (self.member(from), self.member(to));
         self.bytes[members.0][0] += bytes as u64;
+        let rate =
+            self.setup.bandwidth.map(|rate| rate as f64).or(self.setup.cores.map(|_| CARD_BYTES_PER_S));
+        let sent = rate.map_or(self.now, |rate| self.cards[members.0].pass(self.now, bytes, rate));
         let (mut at, mut link) = match self.setup.cores {
-            Some(_) => (self.machines[members.0].card.pass(self.now, bytes, CARD_BYTES_PER_S), LOCAL),
-            None => (self.now.after(nanos(self.calibration.loopback_us)), Link::default()),
+            Some(_) => (sent, LOCAL),
+            None => (sent.after(nanos(self.calibration.loopback_us)), Link::default()),
         };
         link = self.setup.wan.filter(|_| self.is_far(members.0, members.1)).unwrap_or(link);
         link = self.shapes.get(&members).copied().unwrap_or(link);
@@ -421,9 +425,7 @@ impl<'a> Model<'a> {
             cpu: highest(&mut self.machines.iter().enumerate().map(per_core)),
             thread: highest(&mut (0..self.nodes.len()).flat_map(|shard| self.busy_ns(shard))),
             disk: highest(&mut self.machines.iter().map(|machine| machine.disk.busy_ns)),
-            network: highest(
-                &mut self.machines.iter().map(|it| &it.card).chain(self.links.values()).map(|it| it.busy_ns),
-            ),
+            network: highest(&mut self.cards.iter().chain(self.links.values()).map(|it| it.busy_ns)),
             generator: highest(&mut generator.iter().map(|thread| thread.busy_ns)),
         }
     }
@@ -446,6 +448,10 @@ impl<'a> Model<'a> {
             |kind: usize| self.bytes.iter().map(|bytes| bytes[kind]).max().unwrap_or(0) as f64 / seconds;
         let data = self.setup.keys.saturating_mul(self.setup.value_bytes as u64 + self.calibration.key_bytes);
         let sum = |us: &[f64; ROLES]| us.iter().sum::<f64>();
+        let role_us =
+            self.member_us.iter().copied().max_by(|a, b| sum(a).total_cmp(&sum(b))).unwrap_or_default();
+        let busiest_share =
+            sum(&role_us) / self.member_us.iter().map(sum).sum::<f64>().max(f64::MIN_POSITIVE);
         let caches = (self.setup.shards.min(self.partitions) - 1) * partition::TAIL_BYTES;
         Prediction {
             per_second,
@@ -455,6 +461,7 @@ impl<'a> Model<'a> {
             log_bytes_per_s: busiest(1),
             memory_bytes: data.saturating_add(self.calibration.process_bytes).saturating_add(caches as u64),
             cpu_us_per_op: work.at(self.calibration.cpu_us),
+            busiest_cpu_us_per_op: work.at(self.calibration.cpu_us) * busiest_share,
             bottleneck: match self.setup.rate {
                 Some(rate) if per_second == rate as f64 => "none",
                 _ => utilization.saturated().unwrap_or("latency"),
@@ -462,12 +469,7 @@ impl<'a> Model<'a> {
             utilization,
             leader_changes,
             threads: self.thread_loads(elapsed, commands),
-            role_us: self
-                .member_us
-                .iter()
-                .copied()
-                .max_by(|a, b| sum(a).total_cmp(&sum(b)))
-                .unwrap_or_default(),
+            role_us,
             work,
             pipelines: self.generator.answered_pipelines as f64 / commands,
         }

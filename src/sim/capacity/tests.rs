@@ -25,6 +25,34 @@ fn far(setup: Setup, bandwidth: Option<u64>) -> Prediction {
     Setup { wan, ..setup }.predict(&Calibration::default())
 }
 
+#[test]
+fn replica_sets_multiply_the_throughput() {
+    let predict = |nodes: usize| {
+        let setup = Setup { replicas: Some(3), connections: 2 * nodes, ..small(ProtocolName::Raft, nodes) };
+        setup.predict_partitioned(nodes, &Calibration::default())
+    };
+    let (three, twelve) = (predict(3), predict(12));
+    assert_eq!(twelve.per_second, 4.0 * three.per_second);
+    assert_eq!(twelve.busiest_cpu_us_per_op, three.busiest_cpu_us_per_op / 4.0);
+    assert_eq!(twelve.peer_bytes_per_s, three.peer_bytes_per_s);
+}
+
+/// A primary that has all clients sends each value three times, and else each of four nodes a quarter of them.
+#[test]
+fn clients_on_all_pbft_nodes_share_the_bandwidth() {
+    for (is_spread, sent_per_byte) in [(false, 3.0), (true, 0.75)] {
+        let load =
+            Setup { connections: 16, in_flight: 16, value_bytes: 4096, ..small(ProtocolName::Pbft, 4) };
+        let prediction =
+            Setup { is_spread, bandwidth: Some(12_500_000), ..load }.predict(&Calibration::default());
+        let share = prediction.per_second * 4096.0 * sent_per_byte / 12.5e6;
+        assert!(
+            prediction.bottleneck == "network" && (0.7..1.05).contains(&share),
+            "{share}: {prediction:?}"
+        );
+    }
+}
+
 /// Each row has a protocol, its number of nodes, and the expected latency in one-way message delays.
 #[test]
 fn each_protocol_takes_its_message_delays() {
