@@ -50,18 +50,24 @@ impl Catalog {
         // The quota's version must rise whenever the quota changes. Each change of members raises an
         // epoch, so the epochs are added to it. The initial quota has version 1, so a changed one has a
         // higher version.
-        let (mut held, mut version) = ([0; 256], 1 + changed.map_or(0, |quota| quota.version));
-        for set in sets {
-            let current = &self.placement(set).current;
-            version = version.saturating_add(current.epoch);
-            current.members.iter().for_each(|node| held[usize::from(node.0)] += set.partitions);
-        }
-        let fullest = Class { partitions: held.into_iter().fold(1, u32::max), ..class.clone() };
+        let epochs = sets.iter().map(|set| self.placement(set).current.epoch);
+        let version = epochs.fold(1 + changed.map_or(0, |quota| quota.version), u64::saturating_add);
+        let fullest = Class { partitions: self.partitions_on_fullest_node(class), ..class.clone() };
         Some(Quota {
             version,
             bytes: fullest.share_of(self.memory_max(class).unwrap_or(default)),
             eviction: self.eviction(class),
         })
+    }
+
+    /// The most partitions of a class that any node has.
+    pub fn partitions_on_fullest_node(&self, class: &Class) -> u32 {
+        let mut held = [0; 256];
+        for set in self.sets_of(class) {
+            let members = self.placement(set).current.members;
+            members.iter().for_each(|node| held[usize::from(node.0)] += set.partitions);
+        }
+        held.into_iter().fold(1, u32::max)
     }
 
     /// The next version, unsigned, in which `class` has this quota, which must be at most

@@ -10,13 +10,9 @@ fn percent(ratio: f64) -> String {
     format!("{:.0} %", (100.0 * ratio).floor())
 }
 
-/// The share of its quota that the fullest partition of a class has used.
+/// The share of its quota that a class has used on its fullest node.
 pub(crate) fn fullest(class: &ClassUsage) -> String {
-    match class.partitions {
-        _ if class.quota_bytes == 0 => "-".into(),
-        1 => percent(class.fullest_ratio),
-        _ => format!("{} (partition {})", percent(class.fullest_ratio), class.fullest_partition),
-    }
+    if class.quota_bytes == 0 { "-".into() } else { percent(class.fullest_ratio) }
 }
 
 pub(crate) fn disk(node: &NodeUsage) -> String {

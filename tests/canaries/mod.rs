@@ -3,6 +3,7 @@
 
 mod disk;
 mod modules;
+mod pool;
 mod table;
 
 use crate::scenario;

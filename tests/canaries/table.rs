@@ -5,7 +5,7 @@
 //! These numbers were measured over 100 to 2,000 seeds, and over 16 to 60 for `Members` and `Ballots`.
 
 use super::Finder::{self, Ballots, Byzantine, Directed, Epochs, Members, Nodes, Scenario, Scheduled, Seeds};
-use super::{disk, modules};
+use super::{disk, modules, pool};
 use crate::model::paxos::scenarios;
 use crate::pbft::{bodies, cases, collectors, early, fast, members, primary, starts};
 use crate::switching;
@@ -96,6 +96,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
         Canary::OmitsUnheldBody,
         directed!(bodies::an_origin_that_withholds_or_varies_bodies_delays_only_itself),
     ),
+    (Canary::OldVoteBindsPool, directed!(pool::every_partition_gets_the_free_space)),
     (Canary::FastReadWeakQuorum, directed!(modules::fast_reads_are_never_stale)),
     (Canary::FastReadNeverOrdered, directed!(modules::a_read_on_which_no_quorum_agrees_is_answered)),
     (Canary::ClientCountsOtherEpochs, directed!(modules::a_client_counts_replies_of_one_epoch_only)),

@@ -21,10 +21,10 @@ fn await_class(cluster: &Cluster, name: &str, is_wanted: impl Fn(&Value) -> bool
     await_some(find, || format!("{:?}", classes()))
 }
 
-/// Keys with one hash tag fill one partition. The warnings must name that partition, and the error must name
-/// the remedy, `ctl groups set-quota`. A class that evicts keys causes no warning.
+/// Keys with one hash tag fill the whole quota. The warnings must name the class, and the error must name the
+/// remedy, `ctl groups set-quota`. A class that evicts keys causes no warning.
 #[test]
-fn a_full_partition_is_reported_with_its_remedy_while_a_node_is_down() {
+fn a_full_class_is_reported_with_its_remedy_while_a_node_is_down() {
     let mut cluster = Cluster::init("capacity", 3).serving();
     cluster
         .ctl_ok("groups create --name chat --protocol raft --prefix chat: --partitions 4 --maxmemory 8MiB");
@@ -41,7 +41,7 @@ fn a_full_partition_is_reported_with_its_remedy_while_a_node_is_down() {
 
     let chat = await_class(&cluster, "chat", |class| class["keys"] == keys);
     assert_eq!((&chat["quota_bytes"], &chat["partitions"]), (&(8 << 20).into(), &4.into()));
-    let warning = format!("partition {} of the class chat has used 9", chat["fullest_partition"]);
+    let warning = "the class chat has used 9".to_owned();
     let status = cluster.ctl_command("status").printed().1;
     assert!(status.contains(&warning) && !status.contains("class cache has"), "{status}");
     assert!(status.contains("\n3  no answer"), "{status}");
@@ -61,6 +61,57 @@ fn a_full_partition_is_reported_with_its_remedy_while_a_node_is_down() {
     cluster.ctl_ok("groups set-quota --name chat --maxmemory 64MiB");
     await_class(&cluster, "chat", |class| class["quota_bytes"] == 64 << 20);
     assert!(!cluster.ctl_command("status").printed().1.contains("of its quota"));
+}
+
+/// The limits that the dead node voted for while the class was full must not outlast the deletion.
+#[test]
+fn any_partition_gets_all_free_space_also_with_a_node_down() {
+    let mut cluster = Cluster::init("capacity-pool", 4).serving();
+    let classes = ["raft", "pbft", "eventual"];
+    let filled = classes.map(|name| {
+        let nodes = if name == "raft" { " --nodes 1,2,4" } else { "" };
+        cluster.ctl_ok(format!(
+            "groups create --name {name} --protocol {name} --prefix {name}: --partitions 4 --maxmemory 8MiB{nodes}"
+        ));
+        assert_eq!(cluster.served(1, format!("EXISTS {name}:{{a}}0")), Reply::Integer(0));
+        let keys = fill(&cluster, &format!("{name}:{{a}}"));
+        assert!((380..420).contains(&keys), "{name}: {keys}");
+        assert_eq!(fill(&cluster, &format!("{name}:{{b}}")), 0, "{name}");
+        keys
+    });
+    let script = |name| {
+        cluster.served(1, ["EVAL", "return redis.call('SET', KEYS[1], string.rep('v', 100000))", "1", name])
+    };
+    await_true(|| script("raft:{b}script").is_error("OOM"), || "the limit of the other partition".into());
+    cluster.served(1, "DEL raft:{b}script");
+    cluster.kill(4);
+    for (name, keys) in classes.into_iter().zip(filled) {
+        cluster.served(1, format!("DEL {name}:{{b}}0"));
+        (0..keys).for_each(|n| _ = cluster.served(1, format!("DEL {name}:{{a}}{n}")));
+        let again = fill(&cluster, &format!("{name}:{{b}}"));
+        assert!((380..420).contains(&again), "{name}: {again}");
+    }
+}
+
+#[test]
+fn a_cache_evicts_only_when_the_class_is_full_and_then_from_its_largest_partition() {
+    let cluster = Cluster::init_flags("capacity-cache", 3, &["--partitions", "4"]).serving();
+    cluster.ctl_ok("groups set-quota --name default --maxmemory 8MiB --maxmemory-policy allkeys-lru");
+    let value = "v".repeat(20_000);
+    let write = |tag: &str, count| {
+        (0..count)
+            .for_each(|n| assert_eq!(cluster.served(1, format!("SET {{{tag}}}{n} {value}")), Reply::ok()))
+    };
+    let held = |tag: &str| {
+        let keys = Vec::from_iter((0..350).map(|n| format!("{{{tag}}}{n}")));
+        cluster.served(1, format!("EXISTS {}", keys.join(" ")))
+    };
+    write("a", 350);
+    assert_eq!(held("a"), Reply::Integer(350));
+    write("b", 150);
+    let has_shrunk = || matches!(held("a"), Reply::Integer(230..270));
+    await_true(has_shrunk, || format!("{:?}", held("a")));
+    assert_eq!(held("b"), Reply::Integer(150));
 }
 
 /// With `--replicas`, each partition lives on a subset of the nodes. Raising the quota must work as the first

@@ -474,16 +474,19 @@ fn a_cluster_is_forced_from_two_survivors_whose_values_are_damaged() {
 }
 
 #[test]
-fn a_resize_that_would_overfill_a_partition_is_refused() {
+fn a_resize_is_refused_only_if_the_class_exceeds_its_quota() {
     let cluster = Cluster::init("disks-share", 3).with("store", "maxmemory", "8MiB").serving();
     let long = "v".repeat(100 << 10);
-    pipeline(&mut cluster.client(1), (0..30).map(|key| format!("SET {{tag}}{key} {long}")));
+    pipeline(&mut cluster.client(1), (0..50).map(|key| format!("SET {{tag}}{key} {long}")));
+    cluster.ctl_ok("groups set-quota --name default --maxmemory 4MiB");
     for more in ["", " --dry-run"] {
         let (code, _, said) = cluster.ctl(format!("groups resize --name default --partitions 4{more}"));
-        assert!(code != Some(0) && said.contains("its share of the quota is 2 MiB"), "{said}");
+        assert!(code != Some(0) && said.contains("its quota is 4 MiB"), "{said}");
     }
-    cluster.ctl_ok("groups resize --name default --partitions 2");
-    assert_eq!(cluster.served(2, "SET {tag}more 1"), Reply::ok());
+    cluster.ctl_ok("groups set-quota --name default --maxmemory 8MiB");
+    cluster.ctl_ok("groups resize --name default --partitions 4");
+    assert_eq!(cluster.served(2, format!("SET {{tag}}more {long}")), Reply::ok());
+    assert_eq!(cluster.served(2, "DBSIZE"), Reply::Integer(51));
 }
 
 /// Reads a stored mirror file without its log. The record with a short body must be restored, and the long

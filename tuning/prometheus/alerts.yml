@@ -65,7 +65,7 @@ groups:
         expr: max by (job, class) (quorate_class_fullest_partition_ratio unless quorate_class_evicts == 1) > 0.8
         for: 5m
         annotations:
-          summary: "A partition of class {{ $labels.class }} has used more than 80 % of its quota."
+          summary: "Class {{ $labels.class }} has used more than 80 % of its quota."
           runbook: docs/operating/runbooks.md#a-class-is-full
       - alert: QuorateClassRefusesWrites
         expr: max by (job, class) (quorate_writes_failing{cause=~"class_full|out_of_memory"}) == 1

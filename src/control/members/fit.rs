@@ -1,39 +1,47 @@
-//! Checks, before a resize or a restore, whether the keys of a class would fit into the memory quotas of its
-//! new partitions.
+//! Checks, before a resize or a restore, whether the keys of a class would fit its quota on every node.
 
 use super::nodes::ask;
 use super::planner::Observed;
 use crate::backup::class::ClassBackup;
 use quorate_catalog::Class;
 use quorate_catalog::resize::Size;
+use quorate_core::base::Arrange;
 use quorate_core::machine::quota::Eviction;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::Access;
 
-/// Returns the bytes that each new partition may hold, or 0 without a quota.
-fn share_of_quota(observed: &Observed, config: &Resolved, class: &Class, size: Size) -> u64 {
+/// The partitions that a node has at most, and the quota that they share, or 0 for none.
+fn pool(observed: &Observed, config: &Resolved, class: &Class, size: Size) -> (usize, u64) {
     let (catalog, nodes) = (&observed.catalog, &observed.membership);
     let hosts = catalog.candidates(class, nodes).without(nodes.witnesses).len().max(1) as u32;
     let replicas = size.replicas.map_or(hosts, u32::from).min(hosts);
-    let on_fullest_node = size.partitions.saturating_mul(replicas).div_ceil(hosts).max(1);
+    let partitions = size.partitions.saturating_mul(replicas).div_ceil(hosts).max(1);
     let quota = catalog.memory_max(class).unwrap_or(config.store.maxmemory);
-    Class { partitions: on_fullest_node, ..class.clone() }.share_of(quota)
+    (partitions as usize, Class { partitions, ..class.clone() }.share_of(quota) * u64::from(partitions))
 }
 
-/// Like `fullest_partition`, for the keys of a backup. `None` if the class has no quota.
+/// The bytes that some node holds at least, if each has `held` of the partitions with these sizes.
+fn fullest(mut sizes: Vec<u64>, held: usize) -> Option<u64> {
+    sizes.arrange();
+    let largest = sizes.pop()?;
+    Some(sizes.into_iter().take(held - 1).fold(largest, u64::saturating_add))
+}
+
+/// Like `fullest_node`, for the keys of a backup. `None` if the class has no quota.
 pub(super) fn fullest_restored(
     observed: &Observed,
     config: &Resolved,
     backup: &ClassBackup,
 ) -> Option<[u64; 2]> {
     let class = observed.catalog.named(backup.name())?;
-    let share = share_of_quota(observed, config, class, observed.catalog.size_of(class));
-    (0 < share).then_some([backup.summary().contents.key_bytes.into_values().max()?, share])
+    let (held, quota) = pool(observed, config, class, observed.catalog.size_of(class));
+    (0 < quota)
+        .then_some([fullest(backup.summary().contents.key_bytes.into_values().collect(), held)?, quota])
 }
 
-/// Returns the bytes of the fullest new partition, and its share of the quota. Returns `None` if the keys
+/// Returns the bytes of the new partitions on the fullest node, and their quota. Returns `None` if the keys
 /// certainly fit, or no node in `up` reports the sizes.
-pub(super) async fn fullest_partition(
+pub(super) async fn fullest_node(
     observed: &Observed,
     (up, config): (&[String], &Resolved),
     name: &str,
@@ -46,9 +54,9 @@ pub(super) async fn fullest_partition(
     let before = catalog.size_of(class);
     let partitions = partitions.unwrap_or(before.partitions).max(1);
     let replicas = replicas.or(before.replicas).filter(|it| 0 < *it);
-    let share = share_of_quota(observed, config, class, Size { partitions, replicas });
+    let (held, quota) = pool(observed, config, class, Size { partitions, replicas });
     let all_replicas: u64 = observed.capacity.values().map(|it| it.share(name).bytes).sum();
-    if share == 0 || all_replicas <= share || catalog.eviction(class) != Eviction::Never {
+    if quota == 0 || all_replicas <= quota || catalog.eviction(class) != Eviction::Never {
         return None;
     }
     let mut totals = Vec::new();
@@ -69,5 +77,5 @@ pub(super) async fn fullest_partition(
             from = answer["next"].as_u64().filter(|next| bucket < *next);
         }
     }
-    Some([totals.into_iter().max()?, share])
+    Some([fullest(totals, held)?, quota])
 }

@@ -2,7 +2,7 @@
 //! connections, the catalog and the memory in use. It changes nothing.
 
 use super::editor::View;
-use super::fit::fullest_partition;
+use super::fit::fullest_node;
 use super::nodes::{self, ANSWER_WITHIN, admins, ask_all};
 use super::planner::Observed;
 use super::readdress::relocated;
@@ -106,11 +106,11 @@ impl Control<'_> {
         observed.capacity =
             statuses.iter().filter_map(|(node, (_, it))| Some((*node, capacity(it)?))).collect();
         if let Request::Resize { name, partitions, replicas, .. } = request {
-            observed.fullest_partition =
-                fullest_partition(&observed, (&up, config), name, *partitions, *replicas, &self.access).await;
+            observed.fullest_node =
+                fullest_node(&observed, (&up, config), name, *partitions, *replicas, &self.access).await;
         }
         if let Request::Restore(backup) = request {
-            observed.fullest_partition = super::fit::fullest_restored(&observed, config, backup);
+            observed.fullest_node = super::fit::fullest_restored(&observed, config, backup);
         }
         if let Some(joiner) = joiner {
             let may_start = remote.rules.protocol.has_learners() && matches!(request, Request::Add(..));

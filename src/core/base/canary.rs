@@ -375,6 +375,8 @@ canaries! {
     BatchOvertakesLocked = "batch-overtakes-locked", "docs/using/clients.md: commands take effect in the order sent";
     /// A PBFT primary leaves a body out of its pre-prepare, although the backup has not said that it holds it.
     OmitsUnheldBody = "omits-unheld-body", "Narwhal, 3.2: a digest is ordered only if its body is available";
+    /// A partition's limit stays at the vote of a member that has failed.
+    OldVoteBindsPool = "old-vote-binds-pool", "docs/operating/classes.md: the partitions share the quota";
     /// A group runs pipelines as their commits arrive, and not by their positions.
     PipelineIgnoresOrder = "pipeline-ignores-order", "docs/using/clients.md: commands take effect in the order sent";
     /// A late part gets its locks after recovery has aborted the transaction for lack of it.

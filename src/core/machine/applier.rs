@@ -11,6 +11,7 @@
 use super::era::{self, EraState};
 use super::level::Genesis;
 use super::memory_alarm;
+use super::pool::{self, Tally};
 use super::quota::{self, Quota};
 use super::sessions::Session;
 use super::{Admission, Context, Digestible, Replies, Sessions, StateMachine, reply_cache};
@@ -41,6 +42,8 @@ pub struct Applier<M> {
     /// The log time until which writes are refused because members are out of memory. Invariant: equals
     /// `memory_alarm::full_until` of the sessions and the voters.
     full_until: Option<Stamp>,
+    /// Invariant: equals `Tally::of` the sessions, the voters and the quota.
+    pool: Tally,
     applied: Slot,
     term: Term,
     /// The log's time at the last applied entry.
@@ -90,6 +93,7 @@ impl<M: StateMachine> Applier<M> {
             era: EraState::default(),
             quota: None,
             full_until: None,
+            pool: Tally::default(),
             applied: Slot::ZERO,
             term: Term::ZERO,
             now: Stamp::ZERO,
@@ -139,6 +143,7 @@ impl<M: StateMachine> Applier<M> {
             era,
             quota,
             full_until: self.full_until,
+            pool: self.pool,
             applied,
             term,
             now,
@@ -170,6 +175,11 @@ impl<M: StateMachine> Applier<M> {
     #[inline]
     pub fn quota(&self) -> Option<Quota> {
         self.quota
+    }
+    /// The result of the votes for this partition's part of its class's quota.
+    #[inline]
+    pub fn pool(&self) -> Tally {
+        self.pool
     }
     /// Whether writes are refused because members are out of memory. `None` if none has ever been.
     #[inline]
@@ -220,8 +230,8 @@ impl<M: StateMachine> Applier<M> {
         if (members_changed || entry.origin.lane == quota::LANE) && level::V4 <= self.level {
             self.count_quota_votes();
         }
-        if members_changed || entry.origin.lane == memory_alarm::LANE {
-            self.count_alarms();
+        if members_changed || matches!(entry.origin.lane, memory_alarm::LANE | pool::LANE | quota::LANE) {
+            self.count_limit_votes();
         }
         admission
     }
@@ -250,10 +260,11 @@ impl<M: StateMachine> Applier<M> {
         self.sessions.members().now().map_or(self.genesis.members, |(_, now)| now.voters())
     }
 
-    /// Recomputes `full_until` from the members' memory alarms.
+    /// Recomputes `full_until` and `pool` from the members' votes.
     #[cold]
-    fn count_alarms(&mut self) {
+    fn count_limit_votes(&mut self) {
         self.full_until = memory_alarm::full_until(&self.sessions, self.voters());
+        self.pool = Tally::of(&self.sessions, self.voters(), self.quota.map_or(0, |quota| quota.version));
     }
 
     #[cold]
@@ -284,7 +295,7 @@ impl<M: StateMachine> Applier<M> {
         }
         *self.sessions.members_mut() = Members::at(base, membership);
         self.era = EraState { number: self.era.number + 1, base, stop_slot: None }.record(&mut self.sessions);
-        self.count_alarms();
+        self.count_limit_votes();
     }
 
     /// Does all [work](StateMachine::has_work) that the last entry has left. The methods that need it call this themselves, so a caller
@@ -322,6 +333,9 @@ impl<M: StateMachine> Applier<M> {
         }
         if let Some(quota) = self.quota {
             self.machine.set_eviction(quota.eviction);
+        }
+        if self.pool.limit != 0 {
+            self.machine.set_pool_limit(self.pool.limit);
         }
         if let Some(is_full) = self.is_full() {
             self.machine.set_full(is_full && level::V5 <= self.level);
@@ -402,7 +416,7 @@ impl<M: StateMachine> Applier<M> {
         self.era = EraState::of(&sessions);
         self.quota = Quota::of(&sessions);
         self.sessions = sessions;
-        self.count_alarms();
+        self.count_limit_votes();
         self.digesting = None;
         if canary::on(Canary::LastRepliesForgotten) {
             self.sessions.set_last_replies(Default::default());

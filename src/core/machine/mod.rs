@@ -19,6 +19,7 @@ mod applier;
 pub mod era;
 mod level;
 pub mod memory_alarm;
+pub mod pool;
 pub mod quota;
 pub mod reply_cache;
 pub mod sessions;
@@ -102,6 +103,11 @@ pub trait StateMachine {
     /// Sets the eviction policy. It is called before each `apply` if the memory quota has ever changed.
     #[doc(hidden)]
     fn set_eviction(&mut self, _policy: quota::Eviction) {}
+
+    /// Sets the limit that the members have voted for ([`pool`]). It is called before each `apply` while there
+    /// is one.
+    #[doc(hidden)]
+    fn set_pool_limit(&mut self, _bytes: u64) {}
 
     /// Says whether the members are out of memory. While `is_full`, the state must not grow. It is called
     /// before each `apply` if a member has ever been out of memory.

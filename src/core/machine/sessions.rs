@@ -150,6 +150,10 @@ impl Sessions {
             _ => 0,
         }
     }
+    /// The newest incarnation of a request stream, and the sequence number of its last applied batch.
+    pub(super) fn newest(&self, node: NodeId, lane: u8) -> Option<(u64, u64)> {
+        self.session(Origin { node, lane, boot: 0 }).map(|session| (session.origin.boot, session.last))
+    }
     /// Caches the replies to an applied batch of a native client.
     pub fn keep(&mut self, origin: Origin, sequence: u64, replies: &[u8]) {
         self.last_replies.keep(origin, sequence, replies);

@@ -10,6 +10,7 @@
 //! submitted. Arrays of two are indexed by `Kind`: write or read.
 
 use super::Stop;
+use super::pools::ClassPool;
 use crate::View;
 use crate::batching::contents::{Contents, Outbound, Routed};
 use crate::batching::destination::{Coordination, Destination};
@@ -93,6 +94,10 @@ pub(crate) struct Group {
     partitions: Vec<Arc<GroupView>>,
     /// The logical size of its store in bytes.
     pub memory: u64,
+    /// The index of its class in `Groups::pools`, if this node has the partitions that it writes to.
+    pool: Option<usize>,
+    /// The size that the group may reach, as far as this node knows; 0 for any.
+    memory_max: u64,
     /// The front end's numbers for the open write batch and read batch; 0 while a batch is empty.
     numbers: [u64; 2],
     /// The limit on this front end's batches in flight to the group, for writes and for reads.
@@ -162,8 +167,11 @@ pub(crate) struct Groups {
     in_flight: [SortedMap<u64, InFlight>; 2],
     /// The batches that the last `refresh` found answered, each with its latency.
     pub answered: Vec<(Bytes, Duration)>,
-    /// The sums of `Gather::pending_bytes` and `Gather::pending_reply` over all groups.
+    /// The accounts of the classes whose partitions share a quota, each with the last turn that used it.
+    pools: Vec<(ClassPool, u64)>,
+    /// The sums of `Gather::pending_bytes`, `pending_growth` and `pending_reply` over all groups.
     pending_bytes: u64,
+    pending_growth: u64,
     pending_reply: u64,
     turn: Turn,
     /// The index of the state that `evict` examines next. `created` counts the states that were created since
@@ -190,6 +198,8 @@ impl Group {
             has_contents: [false; 2],
             partitions: Vec::new(),
             memory: 0,
+            pool: None,
+            memory_max: 0,
             numbers: [0; 2],
             batches_max: usize::MAX,
             is_listed: false,
@@ -220,6 +230,8 @@ impl Group {
             Some(_) => gather.lingering.linger = Duration::ZERO,
         }
         self.memory = view.extent.memory.get();
+        let is_pooled = view.pool.bytes != 0 && (!view.is_member || level::V6 <= view.level.get());
+        self.memory_max = if is_pooled { view.pool.bytes } else { view.memory_max };
         self.samples_reads = self.eviction.follows_use()
             && !self.id.is_class()
             && 0 < view.memory_max
@@ -279,17 +291,6 @@ impl Group {
         let whole = if self.view.is_member { MEMBER_BATCHES_MAX } else { OTHER_BATCHES_MAX };
         let is_alone = routes.groups.len() == 1 && routes.front_ends.count() == 1;
         self.batches_max = if is_alone { usize::MAX } else { (whole / routes.front_ends.count()).max(1) };
-    }
-
-    /// Whether adding `growth` logical bytes could exceed the group's memory quota, with no eviction to make
-    /// space.
-    #[inline]
-    pub fn is_full_by(&self, growth: u64) -> bool {
-        let memory_max = self.view.memory_max;
-        0 < growth
-            && 0 < memory_max
-            && memory_max < self.memory + self.gather.pending_growth() + growth
-            && self.eviction == Eviction::Never
     }
 
     /// Whether the open batch must leave before `bytes` of commands with `reply` bytes of replies are added.
@@ -362,6 +363,8 @@ impl Groups {
             in_flight: Default::default(),
             answered: Vec::new(),
             pending_bytes: 0,
+            pools: Vec::new(),
+            pending_growth: 0,
             pending_reply: 0,
             turn: Turn::NONE,
             hand: 0,
@@ -451,7 +454,7 @@ impl Groups {
             has_cold_values: front_ends.is_some_and(|it| it.has_cold_values()),
             is_below_level: !level::is_served(self.states[FIRST.0].view.level.get()),
         };
-        self.states[FIRST.0].refresh(self.turn, self.node);
+        self.refresh_group(FIRST);
         if 1 < self.states.len() {
             self.evict(now);
         }
@@ -476,6 +479,7 @@ impl Groups {
             tuning.count_answered(commands, bytes, now.since(left) + left.since(begun) / 2);
         }
         self.pending_bytes -= bytes as u64;
+        self.pending_growth -= cost.growth;
         self.pending_reply -= cost.reply;
     }
 
@@ -497,6 +501,8 @@ impl Groups {
             }
             group.follow(&routes);
         }
+        self.pools.clear();
+        (0..self.states.len()).for_each(|at| self.join_pool(Handle(at), &routes));
         self.routes = Some(routes);
     }
 
@@ -534,25 +540,76 @@ impl Groups {
     pub fn select(&mut self, id: impl Into<Destination>) -> Handle {
         let id = id.into();
         let handle = self.find(id).unwrap_or_else(|| self.create(id));
-        let group = &mut self.states[handle.0];
-        if group.used.number != self.turn.number {
-            group.refresh(self.turn, self.node);
+        if self.states[handle.0].used.number != self.turn.number {
+            self.refresh_group(handle);
         }
         handle
     }
 
     #[cold]
     fn create(&mut self, id: Destination) -> Handle {
-        let routes = self.routes.as_ref().expect("only routes name other groups");
+        let routes = self.routes.clone().expect("only routes name other groups");
         let mut group =
             Group::new(id, if id.is_class() { Arc::default() } else { routes.groups[&id.group()].clone() });
-        group.follow(routes);
-        group.refresh(self.turn, self.node);
+        group.follow(&routes);
         let handle = Handle(self.states.len());
         self.states.push(group);
+        self.join_pool(handle, &routes);
+        self.refresh_group(handle);
         self.handles.insert(id, handle);
         self.created += 1;
         handle
+    }
+
+    /// Whether adding `growth` logical bytes to a group could exceed its quota, with no eviction to make space.
+    #[inline]
+    pub fn is_full_by(&self, handle: Handle, growth: u64) -> bool {
+        let group = &self[handle];
+        if growth == 0 || group.eviction != Eviction::Never {
+            return false;
+        }
+        let free = group.pool.map_or(u64::MAX, |pool| self.pools[pool].0.free);
+        0 < group.memory_max && group.memory_max < group.memory + group.gather.pending_growth() + growth
+            || free < self.pending_growth + growth && free < self.pending_growth_of(group.pool) + growth
+    }
+
+    /// Whether a write that adds `growth` bytes should wait until the limit of its partition has risen.
+    #[inline]
+    pub fn awaits_limit(&self, handle: Handle, growth: u64) -> bool {
+        self[handle].pool.is_some_and(|pool| self.pools[pool].0.must_wait(self.pending_growth + growth))
+    }
+
+    #[cold]
+    fn pending_growth_of(&self, pool: Option<usize>) -> u64 {
+        self.states.iter().filter(|group| group.pool == pool).map(|it| it.gather.pending_growth()).sum()
+    }
+
+    /// Finds the account of a group's class in `routes`, and opens it if needed.
+    fn join_pool(&mut self, handle: Handle, routes: &Routes) {
+        let group = &mut self.states[handle.0];
+        let has_pool = routes.groups.get(&group.id.group()).is_some_and(|view| view.pool.bytes != 0);
+        let class = routes.router.class_with(group.id.group()).filter(|_| has_pool && group.view.is_member);
+        group.pool = class.map(|class| {
+            let known = self.pools.iter().position(|(pool, _)| pool.first_group == class.first_group);
+            known.unwrap_or_else(|| {
+                let views = class.groups().filter_map(|id| routes.groups.get(&id));
+                let local = views.filter(|view| view.is_member).cloned().collect();
+                self.pools.push((ClassPool::new(class.first_group, local, group.eviction), 0));
+                self.pools.len() - 1
+            })
+        });
+    }
+
+    /// Reads the published counters of a group, and of the class's other partitions.
+    #[inline]
+    fn refresh_group(&mut self, handle: Handle) {
+        let group = &mut self.states[handle.0];
+        group.refresh(self.turn, self.node);
+        if let Some((pool, turn)) = group.pool.map(|pool| &mut self.pools[pool])
+            && std::mem::replace(turn, self.turn.number) != self.turn.number
+        {
+            pool.update(self.turn.began);
+        }
     }
 
     /// Whether a group may have a further command of this size in flight.
@@ -670,6 +727,7 @@ impl Groups {
             changes_index || (group.id.coordination() == Some(Coordination::Single) && op != Op::Scope);
         let queue = group.queue(kind);
         self.pending_bytes += queue.add(op, flags, cost, args) as u64;
+        self.pending_growth += cost.growth;
         self.pending_reply += cost.reply;
         if closes_batch {
             queue.close_batch();

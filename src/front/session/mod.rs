@@ -20,6 +20,7 @@ mod outages;
 mod output;
 mod partitions;
 mod pause;
+mod pools;
 mod retries;
 pub(crate) mod route;
 mod setup;

@@ -207,7 +207,7 @@ impl Session {
     ) -> Result<(), Refusal> {
         let bytes = inner.bytes + 4 + name.encoded_len();
         // A full group must still answer the retry of a command that it has executed.
-        let is_full = name.is_full || context.groups[inner.handle].is_full_by(inner.cost.growth);
+        let is_full = name.is_full || context.groups.is_full_by(inner.handle, inner.cost.growth);
         let cost = Cost { growth: if is_full { 0 } else { inner.cost.growth }, ..inner.cost };
         let mut buffer = [0; NAME_BYTES_MAX];
         let args = once(Name { is_full, ..name }.encode(&mut buffer)).chain(args.map(|arg| -> &[u8] { arg }));

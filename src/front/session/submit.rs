@@ -56,6 +56,9 @@ impl Session {
         args: impl Iterator<Item = &'a [u8]> + Clone,
         counts: &CommandCounts,
     ) -> Result<(), Refusal> {
+        if context.groups.awaits_limit(submission.handle, submission.cost.growth) {
+            self.await_limit(context, submission)?;
+        }
         let scope_bytes =
             self.login.scope.as_ref().map_or(0, |account| batch_bytes(once(&account.scope[..])));
         if upload::is_large(submission.bytes + scope_bytes, &args)
@@ -86,7 +89,7 @@ impl Session {
         }
         let group = &context.groups[handle];
         self.fallback.last_read.note_class(group, is_read, is_part);
-        if group.is_full_by(cost.growth) {
+        if context.groups.is_full_by(handle, cost.growth) {
             return Err(Refusal::Error(context.refuse_as_full()));
         }
         let is_behind_write = counts.answered < self.in_flight.sequence.newest.write;
@@ -104,6 +107,18 @@ impl Session {
         let flags = self.read_flags(&context.groups[handle], submission, kind, mode);
         self.append(context, submission, kind, flags, args);
         Ok(())
+    }
+
+    /// Delays a write that may add data, while its partition's limit lags behind the free space of its class.
+    #[cold]
+    fn await_limit(&mut self, context: &SessionContext, submission: Submission) -> Result<(), Refusal> {
+        let Submission { op, cost, is_part, .. } = submission;
+        let may_grow = 0 < cost.growth || op.may_grow() || op.group() == Group::Scripting && !op.is_read();
+        if !may_grow || is_part || context.draining {
+            return Ok(());
+        }
+        self.login.paused_until = Some(context.now.after(std::time::Duration::from_millis(10)));
+        Err(Refusal::Wait(Stop::Waiting))
     }
 
     /// The flags that tell the store how to run a read.

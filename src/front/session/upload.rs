@@ -258,7 +258,7 @@ impl Session {
         if self.watch.token != 0 && counts.answered < self.output.planned {
             return Err(Refusal::Wait(Stop::Waiting));
         }
-        if group.is_full_by(cost.growth) {
+        if context.groups.is_full_by(handle, cost.growth) {
             return Err(Refusal::Error(context.refuse_as_full()));
         }
         let layout = Layout::of(op, self.flags(), args, is_full).map_err(Refusal::Error)?;

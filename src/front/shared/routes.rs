@@ -32,8 +32,9 @@ pub struct GroupView {
     pub replicas: SharedCounter,
     /// The size of the group's data.
     pub extent: Extent,
-    /// The group's memory quota in bytes; 0 for none.
+    /// The group's equal share of its class's quota in bytes; 0 for none.
     pub memory_max: u64,
+    pub pool: PoolView,
     /// The feature level in force.
     pub level: SharedCounter,
     /// The number of keys in the local replica.
@@ -51,6 +52,17 @@ pub struct GroupView {
     pub tuning: Option<Arc<Tuning>>,
     /// Set if replies wait for confirmation by other replicas. Reads then go through the log.
     pub verification: Option<Verification>,
+}
+
+/// A partition's part in the quota of its class (`machine::pool`).
+#[derive(Clone, Debug, Default)]
+pub struct PoolView {
+    /// The quota that the partitions on one node share; 0 for none, and if the class has only one.
+    pub bytes: u64,
+    /// The bytes that the partition's models have reserved, and do not use yet.
+    pub reserved: SharedCounter,
+    /// The limit that its members have voted for; 0 for none.
+    pub limit: SharedCounter,
 }
 
 impl GroupView {

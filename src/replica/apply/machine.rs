@@ -96,6 +96,7 @@ impl HostedMachine for Keyspace {
         let (resident_bytes, long_bytes) = self.memory_needs();
         usage.resident_bytes.set(resident_bytes);
         usage.long_bytes.set(long_bytes);
+        usage.reserved_bytes.set(self.reserved_bytes());
         usage.cacheable_bytes.set(self.cacheable_bytes());
         usage.has_cold_values.set(self.has_cold_values().into());
         if let Some(sessions) = alarms {

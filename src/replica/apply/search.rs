@@ -85,9 +85,10 @@ impl<M: HostedMachine> Hosted<M> {
         }
         let has_replies = self.has_replies(shared, entry.origin, committed.is_answered);
         let quota = self.applier().quota();
-        let limit_bytes = quota.map_or(u64::from(entry.memory_mib_max) << 20, |quota| quota.bytes);
+        let share = quota.map_or(u64::from(entry.memory_mib_max) << 20, |quota| quota.bytes);
         let evicts = quota.is_some_and(|quota| quota.eviction != Eviction::Never);
         let is_strict = evicts || self.applier().is_full() == Some(true);
+        let limit_bytes = self.keyspace().limit(share, self.applier().pool().limit, self.applier().level());
         self.keyspace_mut().expect_limit(limit_bytes, is_strict);
         self.prepare(shared, entry.body.bytes(), BatchKind::Entry { has_replies })
     }

@@ -5,6 +5,7 @@ use super::shared::Shared;
 use super::{ApplyAgent, HostedMachine};
 use quorate_core::base::NodeId;
 use quorate_core::machine::Admission;
+use quorate_core::machine::pool::Vote;
 use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report};
 
@@ -82,6 +83,9 @@ impl<M: HostedMachine> Hosted<M> {
         let applier = self.applier();
         let alarms = applier.is_full().is_some().then(|| applier.sessions());
         applier.machine().publish_usage(&self.usage, alarms, node);
+        if self.keyspace().is_partition() {
+            self.usage.set_pool_votes(applier.pool(), Vote::of(applier.sessions(), node));
+        }
     }
 
     fn report(&self, to: &mut dyn Report) {

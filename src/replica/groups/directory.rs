@@ -22,6 +22,7 @@ use quorate_core::base::{
     GROUP_ONE, GroupId, Latest, NodeSet, SharedCounter, SortedMap, SortedSet, level, lock,
 };
 use quorate_core::crypto::VerifyingKey;
+use quorate_core::machine::pool::Pool;
 use quorate_core::wire::current_membership::SharedMembership;
 use quorate_front::FrontEnds;
 use quorate_front::shared::routes::{GroupView, Routes};
@@ -42,12 +43,20 @@ pub struct Groups {
     pub(crate) retiring: SortedSet<GroupId>,
     /// A newer version, which waits for a handover.
     pub withheld: Option<Arc<Catalog>>,
+    /// Whether the partitions of some class share a quota.
+    pub(crate) has_pools: bool,
 }
 
 impl Groups {
     /// The groups of which this node's shard `shard` has a replica.
     pub fn hosted(&self, shard: u8) -> impl Iterator<Item = &Arc<Group>> {
         self.all.values().filter(move |group| group.shard == shard && group.is_member)
+    }
+    /// The quota of a group's class, and how much of it this node's replicas use.
+    pub fn pool_of(&self, group: &Group) -> Pool {
+        let all = self.all.range(group.whole.first_group..).take(group.whole.partitions as usize);
+        let sizes = all.filter(|(_, it)| it.is_member).map(|(_, it)| it.pool_size());
+        Pool::new(group.pool_bytes.max(group.memory_max()), group.eviction(), sizes.collect())
     }
     /// Whether the group was dropped, or exists without a replica on this node.
     pub fn has_left(&self, id: GroupId) -> bool {
@@ -468,8 +477,10 @@ fn build(
         };
         let wanted = placement.host(config.member_id()).map(|host| host.member);
         let quota = catalog.quota_in_force(&class, config.store.maxmemory);
+        let pooled = if whole.partitions == 1 { 0 } else { catalog.partitions_on_fullest_node(&class) };
         let complete = |mut group: Group| {
             (group.quota, group.previous) = (quota, None);
+            group.pool_bytes = group.memory_max() * u64::from(pooled);
             let view = group.view();
             (Arc::new(group.with_previous(&catalog.regions)), Arc::new(view))
         };
@@ -510,5 +521,6 @@ fn build(
     }
     retiring.retain(|id| all.contains_key(id));
     let routes = Routes { router: Router::new(catalog.clone()), shards, front_ends, groups: views };
-    (Groups { catalog, all, retiring, withheld: None }, routes)
+    let has_pools = all.values().any(|group| group.pool_bytes != 0);
+    (Groups { catalog, all, retiring, withheld: None, has_pools }, routes)
 }

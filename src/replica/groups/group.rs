@@ -18,10 +18,10 @@ use quorate_core::base::{Arrange, GROUP_ONE, GroupId, NodeId, NodeSet, SharedCou
 use quorate_core::crypto::ClusterId;
 use quorate_core::limits::is_client;
 use quorate_core::machine::era;
-use quorate_core::machine::quota::Quota;
+use quorate_core::machine::quota::{Eviction, Quota};
 use quorate_core::wire::members::{MemberId, ReconfigRequest};
 use quorate_front::shared::network_split::Availability;
-use quorate_front::shared::routes::GroupView;
+use quorate_front::shared::routes::{GroupView, PoolView};
 use quorate_front::{Extent, Verification};
 use quorate_runtime::config::Resolved;
 use quorate_store as store;
@@ -71,6 +71,9 @@ pub struct Group {
     pub(super) regions: Vec<NodeSet>,
     /// Its memory quota in the catalog, if the quota has been changed since the class was created.
     pub quota: Option<Quota>,
+    /// The quota that it shares with the other partitions of its class on this node; 0 if it has no quota, or
+    /// is the only partition.
+    pub pool_bytes: u64,
     /// The version of the quota that its state has, plus one; 0 while it has none.
     pub(crate) applied_quota: SharedCounter,
     pub usage: super::storage::Usage,
@@ -145,6 +148,7 @@ impl Group {
             regions: Vec::new(),
             starts_closed: false,
             quota: None,
+            pool_bytes: 0,
             applied_quota: kept.map(|group| group.applied_quota.clone()).unwrap_or_default(),
             usage: kept.map(|group| group.usage.clone()).unwrap_or_default(),
             config,
@@ -216,17 +220,24 @@ impl Group {
         CertificateChain::new(self.id, self.addressed().membership(&self.class))
     }
 
-    /// Its memory quota in bytes; 0 for none.
+    /// Its equal share of its class's quota in bytes; 0 for none.
     pub fn memory_max(&self) -> u64 {
         self.quota.map_or_else(|| self.initial_memory_max(), |quota| quota.bytes)
     }
     /// The size above which its leader refuses batches; 0 for none, as in a class that evicts keys.
     pub fn admitted_memory_max(&self) -> u64 {
-        if self.quota.is_some_and(|quota| quota.eviction != Default::default()) {
-            0
-        } else {
-            self.memory_max()
-        }
+        if self.evicts() { 0 } else { self.memory_max().max(self.pool_bytes) }
+    }
+    pub fn eviction(&self) -> Eviction {
+        self.quota.map(|quota| quota.eviction).unwrap_or_default()
+    }
+    /// Whether its class has an eviction policy.
+    pub fn evicts(&self) -> bool {
+        self.eviction() != Eviction::Never
+    }
+    /// The bytes that this node's replica takes from the class's quota.
+    pub fn pool_size(&self) -> u64 {
+        self.store.memory.get() + self.usage.reserved_bytes.get()
     }
     fn initial_memory_max(&self) -> u64 {
         self.whole.share_of(self.class.memory_max.unwrap_or(self.config.store.maxmemory))
@@ -392,6 +403,11 @@ impl Group {
                 memory: store.memory.clone(),
             },
             memory_max: self.memory_max(),
+            pool: PoolView {
+                bytes: self.pool_bytes,
+                reserved: self.usage.reserved_bytes.clone(),
+                limit: self.usage.pool_limit.clone(),
+            },
             level: store.level.clone(),
             keys: store.keys.clone(),
             expiring: store.expiring.clone(),

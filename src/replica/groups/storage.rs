@@ -5,6 +5,7 @@ use super::disk::Disk;
 use crate::value_files::ValueFiles;
 use quorate_core::base::{Arrange, NodeSet, SharedCounter, Slot, SortedMap, Stamp, lock};
 use quorate_core::machine::memory_alarm::{Alarm, Lacks};
+use quorate_core::machine::pool::{Tally, Vote};
 use quorate_front::{StorageFigures, StorageSource};
 use quorate_runtime::config::{self, Resolved};
 use std::sync::Mutex;
@@ -17,6 +18,12 @@ const PADDING_MAX: u64 = 1024;
 pub struct Usage {
     /// The bytes that must stay in memory.
     pub resident_bytes: SharedCounter,
+    /// The bytes that models have reserved, and do not use yet.
+    pub reserved_bytes: SharedCounter,
+    /// `Tally::limit` of a partition.
+    pub pool_limit: SharedCounter,
+    /// The rest of that tally, and this node's vote.
+    pool_votes: [SharedCounter; 4],
     /// The bytes of long values, which can be cached or evicted.
     pub long_bytes: SharedCounter,
     /// The memory that the long values would take in the cache.
@@ -54,6 +61,16 @@ impl Usage {
     /// beyond `applied`.
     pub fn want_snapshot(&self, slot: Slot, applied: Slot) {
         self.wanted_snapshot.set(slot.0.clamp(1, applied.0 + PADDING_MAX));
+    }
+    pub fn set_pool_votes(&self, tally: Tally, own: Vote) {
+        self.pool_limit.set(tally.limit);
+        let values = [tally.round, tally.binding.0, own.number, own.limit];
+        self.pool_votes.iter().zip(values).for_each(|(counter, value)| counter.set(value));
+    }
+    /// The fields may come from two successive states. That can cost a further vote, and nothing else.
+    pub fn pool_votes(&self) -> (Tally, Vote) {
+        let [round, binding, number, limit] = self.pool_votes.each_ref().map(SharedCounter::get);
+        (Tally { round, limit: self.pool_limit.get(), binding: NodeSet(binding) }, Vote { number, limit })
     }
     pub fn set_alarms(&self, own: Alarm, short_members: NodeSet) {
         self.alarm.set(own.at.0 << 2 | u64::from(own.lacks.disk) << 1 | u64::from(own.lacks.memory));

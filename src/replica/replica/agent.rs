@@ -21,6 +21,7 @@ mod monitoring;
 mod moving;
 pub mod native_clients;
 mod output;
+mod pools;
 mod progress;
 mod quotas;
 mod read_clock;
@@ -320,6 +321,7 @@ pub struct ReplicaAgent {
     monitor: Monitor,
     /// Measures the peers, for fault detection.
     probing: detection::Probing,
+    pools: pools::Pools,
     subscriptions: Option<Subscriptions>,
     announced_terms: leaders::AnnouncedTerms,
     clock_guard: ClockGuard,
@@ -389,6 +391,7 @@ impl ReplicaAgent {
             faults: Vec::new(),
             monitor: node.monitor,
             probing: detection::Probing::default(),
+            pools: pools::Pools::default(),
             subscriptions: node.subscriptions,
             announced_terms: SortedMap::new(),
             clock_guard,
@@ -426,6 +429,7 @@ impl ReplicaAgent {
         count += self.poll_stores(now);
         let changed = self.hear_links(now);
         count += changed + self.monitor(now, wall, 0 < changed);
+        self.poll_pools(now, 0 < count);
         if !self.draining && self.observed.drain.get() != 0 {
             self.draining = true;
             self.shard.drain(now);
@@ -732,10 +736,17 @@ impl Agent for ReplicaAgent {
         let retry = must_retry.then(|| self.now.after(FULL_PAUSE));
         let of_monitor = Some(self.monitor.deadline());
         let of_subscriptions = self.subscriptions.as_ref().and_then(|it| it.deadline);
-        [self.groups_deadline(), of_monitor, self.probing.deadline(), of_subscriptions, retry]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.groups_deadline(),
+            of_monitor,
+            self.probing.deadline(),
+            self.pools.deadline,
+            of_subscriptions,
+            retry,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
     fn resume(&mut self, now: Instant, pause: std::time::Duration) {
         self.shard.resume(now, pause, self.now);

@@ -19,8 +19,6 @@ use quorate_consensus::{
     Capabilities, Commit, DigestAt, Input, Outbox, ProtocolExt, ReadAt, ReadOrdering, Submission,
 };
 use quorate_core::base::{Instant, NodeId, NodeSet, Origin, Slot, Stamp, Ticket};
-use quorate_core::machine::memory_alarm::Alarm;
-use quorate_core::machine::quota::Quota;
 use quorate_core::wire::forward::Refusal;
 use quorate_core::wire::level::Vote;
 use quorate_core::wire::{Batch, Message};
@@ -153,10 +151,8 @@ pub struct GroupReplica<E> {
     pub(super) vote: Option<Vote>,
     /// This node's last committed vote for a feature level.
     pub(super) voted: Option<Vote>,
-    /// This node's vote for a quota, while it waits to be sent.
-    pub(super) quota_vote: Option<Quota>,
-    /// This node's report that it is short of memory or disk, while it waits to be sent.
-    pub(super) alarm_vote: Option<Alarm>,
+    /// This node's votes on memory and disk space, while they wait to be sent. There is at most one per lane.
+    pub(super) resource_votes: Vec<Batch>,
     /// Whether the replica's files are damaged, so that its core gets no input (`groups::damage`).
     pub(super) is_suspended: bool,
     /// The members that are low on disk space.
@@ -210,8 +206,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
             time: LogTime::default(),
             vote: None,
             voted: None,
-            quota_vote: None,
-            alarm_vote: None,
+            resource_votes: Vec::new(),
             short_members: NodeSet::default(),
             is_suspended: false,
             markers: Markers::default(),

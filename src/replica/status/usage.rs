@@ -55,21 +55,17 @@ pub struct ClassUsage {
     pub quota_bytes: u64,
     /// Its number of partitions.
     pub partitions: u32,
-    /// The partition that has used the most of its quota.
-    pub fullest_partition: u32,
-    /// The share of that quota that is used.
+    /// The share of the quota that is used on the fullest node.
     pub fullest_ratio: f64,
-    /// Whether its eviction policy has keys to evict in that partition, so that being full is normal.
+    /// Whether its eviction policy has keys to evict, so that being full is normal.
     pub evicts: bool,
 }
 
 impl ClassUsage {
     /// Adds other partitions of the same class.
     pub fn add(&mut self, other: &ClassUsage) {
-        if self.partitions == 0 || self.fullest_ratio < other.fullest_ratio {
-            (self.fullest_partition, self.fullest_ratio) = (other.fullest_partition, other.fullest_ratio);
-            self.evicts = other.evicts;
-        }
+        self.fullest_ratio = self.fullest_ratio.max(other.fullest_ratio);
+        self.evicts |= other.evicts;
         self.name.clone_from(&other.name);
         self.keys = self.keys.saturating_add(other.keys);
         self.bytes = self.bytes.saturating_add(other.bytes);
@@ -85,12 +81,10 @@ impl ClassUsage {
     }
 
     pub fn warning(&self) -> Option<String> {
-        let ClassUsage { name, fullest_partition, .. } = self;
-        let part =
-            if self.partitions == 1 { String::new() } else { format!("partition {fullest_partition} of ") };
+        let name = &self.name;
         (!self.evicts && NEARLY_FULL <= self.fullest_ratio).then(|| {
             format!(
-                "{part}the class {name} has used {:.0} % of its quota, and refuses writes with -OOM when it is full; \
+                "the class {name} has used {:.0} % of its quota, and refuses writes with -OOM when it is full; \
                  delete keys, or run `quorate ctl groups set-quota --name {name} --maxmemory SIZE`",
                 (100.0 * self.fullest_ratio).floor()
             )
@@ -129,12 +123,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_set_counts_once_and_one_full_partition_causes_a_warning_unless_it_evicts() {
+    fn a_replica_set_counts_once_and_one_full_node_causes_a_warning_unless_it_evicts() {
         let set = |name: &str, partition: u32, bytes: u64| {
             let (name, fullest_ratio, evicts) = (name.into(), bytes as f64 / 100.0, name == "cache");
             let usage =
                 ClassUsage { name, keys: 1, bytes, quota_bytes: 100, partitions: 1, ..ClassUsage::default() };
-            (partition, ClassUsage { fullest_partition: partition, fullest_ratio, evicts, ..usage })
+            (partition, ClassUsage { fullest_ratio, evicts, ..usage })
         };
         let node = |disk_free_bytes, sets| NodeUsage {
             disk_free_bytes,
@@ -147,9 +141,9 @@ mod tests {
             (2, node(5, vec![set("chat", 1, 95), set("chat", 2, 20)])),
         ]));
         let chat = &usage.classes[1];
-        assert_eq!((chat.keys, chat.bytes, chat.quota_bytes, chat.fullest_partition), (3, 125, 300, 1));
+        assert_eq!((chat.keys, chat.bytes, chat.quota_bytes), (3, 125, 300));
         let [class, disk] = &usage.warnings[..] else { panic!("{:?}", usage.warnings) };
-        assert!(class.starts_with("partition 1 of the class chat has used 95 %"), "{class}");
+        assert!(class.starts_with("the class chat has used 95 %"), "{class}");
         assert!(disk.starts_with("the disk of node 2 is 95 % full"), "{disk}");
     }
 }

@@ -609,7 +609,7 @@ pub const KNOBS: &[Knob] = &[
         "store.maxmemory",
         size(0, MEMORY_BYTES_MAX as usize),
         Value("1GiB"),
-        "Limit on the logical size of keys and values of each class without a quota of its own, shared evenly by its partitions; a write that would exceed it gets `-OOM`. 0 means no limit. `init` sets it from the free disk. PBFT rounds it up to whole MiB, and there it must be equal on all nodes and clients.",
+        "Limit on the logical size of keys and values of each class without a quota of its own, on each node; a write that would exceed it gets `-OOM`. 0 means no limit. `init` sets it from the free disk. PBFT rounds it up to whole MiB, and there it must be equal on all nodes and clients.",
     ),
     knob(
         "store.cache_bytes",

@@ -84,6 +84,8 @@ pub struct Keyspace {
     purpose: storage::SnapshotPurpose,
     /// Whether the next entry runs as if the store were full (`set_full`).
     is_full: bool,
+    /// The limit of the next entry, if the members have voted for one (`set_pool_limit`).
+    pool_limit: u64,
     passes: compaction::Passes,
 }
 
@@ -103,6 +105,7 @@ impl Keyspace {
             unfinished: SortedMap::new(),
             purpose: Default::default(),
             is_full: false,
+            pool_limit: 0,
             passes: Default::default(),
         }
     }
@@ -131,6 +134,30 @@ impl Keyspace {
     #[inline]
     pub fn catalog(&self) -> Option<&Arc<Catalog>> {
         self.state.routing.catalog()
+    }
+    /// The memory limit of an entry at `level`; 0 for none. `share` is the group's equal share of its class's
+    /// quota, and `voted` the limit that its members have voted for, or 0.
+    #[inline]
+    pub fn limit(&self, share: u64, voted: u64, level: u64) -> u64 {
+        match &self.state.share {
+            Some(class) if 1 < class.partitions && share != 0 && quorate_core::base::level::V6 <= level => {
+                if voted == 0 {
+                    share.saturating_mul(class.partitions.into())
+                } else {
+                    voted
+                }
+            }
+            _ => share,
+        }
+    }
+    /// Whether the group's class has other partitions.
+    #[inline]
+    pub fn is_partition(&self) -> bool {
+        self.state.is_partition()
+    }
+    /// The bytes that models have reserved for their future rounds, and do not use yet.
+    pub fn reserved_bytes(&self) -> u64 {
+        self.state.table.timers().reserved().unused
     }
     /// The number of keys, including expired ones that are not yet purged.
     pub fn keys(&self) -> usize {
@@ -320,10 +347,12 @@ impl StateMachine for Keyspace {
         self.state.entry.prng = Prng::from_seed(context.slot.0);
         self.state.entry.write_prng = Prng::from_seed(!context.slot.0);
         self.state.entry.is_full = std::mem::take(&mut self.is_full);
+        let voted = std::mem::take(&mut self.pool_limit);
+        self.state.entry.memory_share = context.size_bytes_max;
         self.state.entry.memory_max = if self.state.entry.is_full && context.size_bytes_max == 0 {
             UNLIMITED
         } else {
-            context.size_bytes_max
+            self.limit(context.size_bytes_max, voted, context.level)
         };
         self.state.level = context.level;
         self.state.entry.origin = context.origin;
@@ -347,6 +376,9 @@ impl StateMachine for Keyspace {
     }
     fn set_full(&mut self, is_full: bool) {
         self.is_full = is_full;
+    }
+    fn set_pool_limit(&mut self, bytes: u64) {
+        self.pool_limit = bytes;
     }
     fn set_eviction(&mut self, policy: Eviction) {
         self.state.entry.eviction.policy = policy;

@@ -128,7 +128,7 @@ fn rights_room_and_the_backup_are_checked_before_anything_changes() {
     let other = Cluster::init("restore-other", 1).serving();
     refused(&cluster, &format!("chat --to redis://{}", other.clients[0]), "leave out --to");
     cluster.ctl_ok("groups set-quota --name chat --maxmemory 1MiB");
-    refused(&cluster, "chat", "share of the quota is 1 MiB");
+    refused(&cluster, "chat", "the quota is 1 MiB");
     cluster.ctl_ok("groups set-quota --name chat --maxmemory 4MiB");
     cluster.ctl_ok("groups drop --name lists");
     refused(&cluster, "lists", "the cluster has no class lists");

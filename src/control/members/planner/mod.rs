@@ -56,8 +56,8 @@ pub struct Observed {
     pub added_shards: SortedMap<NodeId, u8>,
     /// The capacity of each answering node that reports one.
     pub capacity: SortedMap<NodeId, quorate_replica::groups::capacity::Capacity>,
-    /// For a resize or a restore that might not fit: the bytes of the fullest new partition, and its share of the quota.
-    pub fullest_partition: Option<[u64; 2]>,
+    /// For a resize or a restore that might not fit: the bytes of the class on its fullest node, and its quota.
+    pub fullest_node: Option<[u64; 2]>,
     /// Whether the node that gets a role answers.
     pub joiner_runs: bool,
     /// The region that the joining node reports.
@@ -146,7 +146,7 @@ impl Observed {
             sole_holders,
             added_shards: SortedMap::new(),
             capacity: SortedMap::new(),
-            fullest_partition: None,
+            fullest_node: None,
             joiner_runs: true,
             region,
             next_keys,

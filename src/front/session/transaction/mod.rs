@@ -214,7 +214,7 @@ impl Session {
                     queue.group = Some(group.id);
                 }
                 self.output.queued_for = Some(group.id.group());
-                if group.is_full_by(group.largest.growth(op, size, args.from(1))) {
+                if context.groups.is_full_by(handle, group.largest.growth(op, size, args.from(1))) {
                     Err(context.refuse_as_full())
                 } else {
                     self.push(context, op as u8, args.from(1))

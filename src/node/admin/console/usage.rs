@@ -20,18 +20,21 @@ const RECOVERED: f64 = 0.8;
 /// holds keys, summed over its local replicas that are `wanted`. Each comes with the id of its first group.
 fn sets(groups: &Groups, wanted: impl Fn(&Group) -> bool) -> Vec<(u32, ClassUsage)> {
     let mut sets = BTreeMap::<u32, ClassUsage>::new();
+    let mut pools = BTreeMap::new();
     let has_data = |group: &Group| group.is_member && groups.catalog.is_owner(&group.class);
     for group in groups.all.values().filter(|group| has_data(group) && wanted(group)) {
         let (bytes, quota_bytes) = (group.store.memory.get(), group.memory_max());
+        let pool = pools.entry(group.whole.first_group).or_insert_with(|| groups.pool_of(group));
+        let is_pooled = group.pool_bytes != 0 && quorate_core::base::level::V6 <= group.store.level.get();
+        let (used, limit) = if is_pooled { (pool.used, pool.bytes) } else { (bytes, quota_bytes) };
         sets.entry(group.class.first_group.0).or_default().add(&ClassUsage {
             name: group.class.name.clone(),
             keys: group.store.keys.get(),
             bytes,
             quota_bytes,
             partitions: 1,
-            fullest_partition: group.id.0 - group.whole.first_group.0,
-            fullest_ratio: if quota_bytes == 0 { 0.0 } else { bytes as f64 / quota_bytes as f64 },
-            evicts: match group.quota.map(|quota| quota.eviction).unwrap_or_default() {
+            fullest_ratio: if limit == 0 { 0.0 } else { used as f64 / limit as f64 },
+            evicts: match group.eviction() {
                 Eviction::Never => false,
                 Eviction::AllLru | Eviction::AllLfu | Eviction::AllRandom => true,
                 _ => 0 < group.store.expiring.get(),
@@ -125,7 +128,7 @@ impl Metered for UsageMetrics {
             );
             let help = "The quota of this node's replicas of the class; 0 for none.";
             to.gauge("quorate_class_quota_bytes", help, &labels, class.quota_bytes as f64);
-            let help = "The largest share of its quota that a partition on this node has used.";
+            let help = "The share of its quota that the class has used on this node.";
             to.gauge("quorate_class_fullest_partition_ratio", help, &labels, class.fullest_ratio);
             let help = "1 if the class has an eviction policy, and keys that it may evict.";
             to.gauge("quorate_class_evicts", help, &labels, u8::from(class.evicts).into());

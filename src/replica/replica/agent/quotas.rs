@@ -36,7 +36,8 @@ impl ReplicaAgent {
         if let Some((last, _)) = due.get(VOTES_PER_PERIOD - 1) {
             hosting.last_quota_vote = *last;
         }
-        due.into_iter().for_each(|(group, quota)| self.shard.vote_for_quota(now, group, quota));
+        let me = self.shard.origin().node;
+        due.into_iter().for_each(|(group, quota)| self.shard.cast_vote(now, group, quota.vote(me)));
     }
 
     /// Resizes the caches, and raises or clears this node's alarm in the next groups that need it.
@@ -61,6 +62,7 @@ impl ReplicaAgent {
         if let Some((last, _)) = due.get(ALARMS_PER_PERIOD - 1) {
             hosting.last_alarm_vote = *last;
         }
-        due.into_iter().for_each(|(group, alarm)| self.shard.vote_for_alarm(now, group, alarm));
+        let me = self.shard.origin().node;
+        due.into_iter().for_each(|(group, alarm)| self.shard.cast_vote(now, group, alarm.vote(me)));
     }
 }

@@ -25,8 +25,9 @@ impl<E: ProtocolExt> Shard<E> {
             dispatches.push(Dispatch { to, attempt, batch: vote.batch() });
         }
         dispatches.extend(replica.take_era_vote());
-        dispatches.extend(replica.take_quota_vote());
-        dispatches.extend(replica.take_alarm_vote());
+        if !replica.resource_votes.is_empty() {
+            replica.take_resource_votes(&mut dispatches);
+        }
         if replica.markers.is_due() {
             replica.take_markers(&mut dispatches);
         }

@@ -35,7 +35,7 @@ use quorate_resp::statistics::Count;
 
 /// The number of cells in a block.
 const CELLS: usize = 128;
-/// There is one cell for every this many bytes of the memory limit.
+/// There is one cell for every this many bytes of the group's equal share of the quota.
 const BYTES_PER_CELL: u64 = 256;
 /// The unit of LRU's time. It wraps after 199 days.
 const TICK_MS: u64 = 4;
@@ -55,7 +55,7 @@ impl Policy {
     /// The number of blocks of cells that the memory limit calls for, or 0 if the policy ignores how keys are
     /// used.
     fn blocks(&self) -> u64 {
-        if self.policy.follows_use() { self.bytes.div_ceil(BYTES_PER_CELL * CELLS as u64) } else { 0 }
+        if self.policy.follows_use() { self.tracked_bytes.div_ceil(BYTES_PER_CELL * CELLS as u64) } else { 0 }
     }
 }
 
@@ -226,6 +226,7 @@ pub(crate) fn before_entry(state: &mut State, held_locks: &[&Locks]) {
     let never_evicts = state.entry.eviction.policy == Never
         || state.entry.memory_max == crate::commands::state::quota::UNLIMITED;
     state.entry.eviction.bytes = if never_evicts { 0 } else { state.entry.memory_max };
+    state.entry.eviction.tracked_bytes = if never_evicts { 0 } else { state.entry.memory_share };
     state.entry.eviction.follows_use = 0 < state.entry.eviction.blocks();
     let end = block_key(state.entry.eviction.blocks() as u32);
     let unused = state.table.blobs().uses.iter().rev().take_while(|key| end[..] <= key[..]).take(FREED_MAX);

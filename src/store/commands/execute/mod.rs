@@ -104,6 +104,7 @@ fn needs_general_path(state: &State) -> bool {
         write_prng: _,
         // `is_full_for` checks these.
         memory_max: _,
+        memory_share: _,
         is_full: _,
         // A plain `SET` is not charged, and its reply is short.
         work: _,

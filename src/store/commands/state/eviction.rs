@@ -15,6 +15,8 @@ pub(crate) struct Policy {
     pub policy: Eviction,
     /// The memory limit while an entry of a group with eviction runs, and otherwise 0.
     pub bytes: u64,
+    /// The size that the records of use are laid out for, while `bytes` is not 0.
+    pub tracked_bytes: u64,
     /// Whether the running entry records the use of keys.
     pub follows_use: bool,
     /// Whether a write is refused if it would not fit even after all possible evictions. That is so from

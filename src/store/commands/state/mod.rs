@@ -75,6 +75,8 @@ pub(crate) struct EntryContext {
     pub write_prng: Prng,
     /// The limit on logical bytes; 0 for none.
     pub memory_max: u64,
+    /// The group's equal share of its class's quota. Unlike the limit, it changes only with the quota.
+    pub memory_share: u64,
     /// Whether the members are out of physical memory. No bytes are free then, whatever the limit is.
     pub is_full: bool,
     pub eviction: eviction::Policy,
@@ -125,6 +127,7 @@ impl Default for EntryContext {
             prng: Prng::from_seed(0),
             write_prng: Prng::from_seed(0),
             memory_max: 0,
+            memory_share: 0,
             is_full: false,
             eviction: Default::default(),
             work: 0,
@@ -289,6 +292,11 @@ impl State {
             return Some(limit);
         }
         self.entry.access.scope.as_ref()?.memory.as_ref()?.find_limit(self, refuses)
+    }
+    /// Whether the group's class has other partitions.
+    #[inline]
+    pub fn is_partition(&self) -> bool {
+        self.share.as_ref().is_some_and(|share| 1 < share.partitions)
     }
     /// Like `Table::used_memory`, but exact. That method may count upper bounds for the memory of search
     /// indexes.

@@ -12,13 +12,19 @@ use std::ops::RangeInclusive;
 pub(crate) struct Share {
     prefix: String,
     slots: RangeInclusive<u16>,
+    /// The number of partitions in the class.
+    pub partitions: u32,
 }
 
 impl Share {
     /// `None` if the group owns all keys that are not fenced.
     pub fn of(class: &Class, group: GroupId) -> Option<Share> {
         let is_partial = !class.prefix.is_empty() || 1 < class.partitions;
-        is_partial.then(|| Share { prefix: class.prefix.clone(), slots: class.slots(group) })
+        is_partial.then(|| Share {
+            prefix: class.prefix.clone(),
+            slots: class.slots(group),
+            partitions: class.partitions,
+        })
     }
     /// The group's share of a quota, by its hash slots.
     pub fn part_of(&self, bytes: u64) -> u64 {

@@ -92,13 +92,12 @@ impl Builder<'_> {
     /// Checks that the nodes have space for a second copy of the class, because the old groups stay until the
     /// new ones have all keys.
     fn check_capacity(&self, class: &Class, sizes: [Size; 2]) -> Result<(), Failure> {
-        if let Some([bytes, share]) = self.observed.fullest_partition.filter(|[bytes, share]| share < bytes) {
+        if let Some([bytes, quota]) = self.observed.fullest_node.filter(|[bytes, quota]| quota < bytes) {
             return Err(Failure::usage(format!(
-                "a new partition of the class {} would hold {} MiB, but its share of the quota is {} MiB; raise the quota with `quorate ctl \
-                 groups quota`, or choose fewer partitions",
+                "the class {} would have {} MiB on one node, but its quota is {} MiB; raise it with `quorate ctl groups set-quota`",
                 class.name,
                 bytes.div_ceil(1 << 20),
-                share >> 20
+                quota >> 20
             )));
         }
         let hosts = self.catalog.candidates(class, &self.nodes).without(self.nodes.witnesses);

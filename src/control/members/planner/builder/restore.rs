@@ -37,21 +37,20 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Refuses a backup that exceeds the memory quota of a partition. A class that evicts keys may exceed it
+    /// Refuses a backup that exceeds the class's quota. A class that evicts keys may exceed it
     /// by an eighth.
     fn check_quota(&mut self, name: &str) -> Result<(), Failure> {
-        let Some([bytes, share]) = self.observed.fullest_partition.filter(|[bytes, share]| share < bytes)
-        else {
+        let Some([bytes, quota]) = self.observed.fullest_node.filter(|[bytes, quota]| quota < bytes) else {
             return Ok(());
         };
         let what = format!(
-            "the backup has {} MiB for a partition of {name}, whose share of the quota is {} MiB",
+            "the backup has {} MiB of {name} for one node, but the quota is {} MiB",
             bytes.div_ceil(1 << 20),
-            share >> 20
+            quota >> 20
         );
-        // The backup of a full cache has a little more in some partitions than in others.
+        // The backup of a full cache can have a little more than its quota.
         let evicts = self.catalog.named(name).is_some_and(|it| self.catalog.eviction(it) != Eviction::Never);
-        if !evicts || share + share / 8 < bytes {
+        if !evicts || quota + quota / 8 < bytes {
             return Err(Failure::usage(format!("{what}; raise it with `quorate ctl groups set-quota`")));
         }
         self.warnings.push(format!("{what}, so the class evicts some keys"));

@@ -173,12 +173,12 @@ export function classes({ overview, tolerance }, activity) {
 
 /** @type {(overview: Overview, activity: Activity) => Element} */
 export function quotas({ usage }, activity) {
-  const rows = usage.classes.map(({ name, keys, bytes, quota_bytes, partitions, fullest_partition, fullest_ratio, evicts }) => [
+  const rows = usage.classes.map(({ name, keys, bytes, quota_bytes, fullest_ratio, evicts }) => [
     html("span", {}, html("strong", {}, name), html("small", {}, evicts ? " evicts" : "")),
     count(keys),
     size(bytes),
     quota_bytes > 0 ? size(quota_bytes) : "none",
-    quota_bytes > 0 ? html("span", {}, html("small", {}, partitions > 1 ? `partition ${fullest_partition} ` : ""), fullness(fullest_ratio, evicts)) : NONE,
+    quota_bytes > 0 ? fullness(fullest_ratio, evicts) : NONE,
     count(activity.classes.get(name)?.refused),
   ]);
   return table([["Class"], ["Keys", "number"], ["Size", "number"], ["Quota", "number"], ["Fullest", "number"], ["Refused/s", "number"]], rows);

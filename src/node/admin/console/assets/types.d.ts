@@ -18,7 +18,7 @@ export interface Partition {
 }
 export interface Storage { cache_bytes: number; disk_bytes: number; cache_hits: number; cold_reads: number }
 export interface ClassUsage {
-  name: string; keys: number; bytes: number; quota_bytes: number; partitions: number; fullest_partition: number; fullest_ratio: number; evicts: boolean;
+  name: string; keys: number; bytes: number; quota_bytes: number; partitions: number; fullest_ratio: number; evicts: boolean;
 }
 export interface NodeUsage { host: string; version: string; disk_free_bytes: number; disk_size_bytes: number; refused: Record<string, number>; failed?: Record<string, number> }
 export interface Backup { plan: { alert_ms: number } | null; restorable_ms: number | null; age_ms: number; gaps: [number, number][]; error: string | null; has_lost_objects: boolean; stopped: { restorable_ms: number | null } | null }

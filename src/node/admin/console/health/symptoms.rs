@@ -89,9 +89,9 @@ fn of_clients(
     for (id, totals) in totals.iter() {
         let Some(group) = groups.all.get(id) else { continue };
         let quota_bytes = if group.memory_max() == 0 { u64::MAX } else { group.memory_max() };
-        let bytes = group.store.memory.get();
         memory.quotas.insert(*id, quota_bytes);
         for (cause, failures) in totals.failures.iter().filter(|(_, failures)| 0 < failures.writes) {
+            let bytes = groups.pool_of(group).used;
             if memory.failures.get(&(*id, *cause)).is_none_or(|last| last.writes != failures.writes) {
                 // The quota may have been raised since the write failed.
                 let quota_bytes = quotas.get(id).map_or(quota_bytes, |earlier| quota_bytes.min(*earlier));
@@ -103,7 +103,7 @@ fn of_clients(
             let is_cured = has_space || failures.served_writes < totals.writes;
             let (cause, age) = (cause_of(*cause), now.saturating_duration_since(last.at));
             if is_current(cause, age, is_cured) {
-                let has_policy = group.admitted_memory_max() != group.memory_max();
+                let has_policy = group.evicts() && group.memory_max() != 0;
                 let detail =
                     if cause == Cause::ClassFull && has_policy { CANNOT_EVICT } else { &failures.detail };
                 symptoms.insert(Symptom { cause, class: group.class.name.clone(), detail: detail.into() });

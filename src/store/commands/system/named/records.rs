@@ -213,13 +213,17 @@ pub(super) fn look_up<'s>(state: &'s State, name: &Name<'_>) -> Result<Lookup<'s
 
 /// Records the result of a command that `look_up` found to be new, and keeps the records within their limits.
 pub(super) fn put(state: &mut State, name: &Name<'_>, result: Recorded<'_>) {
-    let bytes_max = match [state.entry.eviction.bytes, state.entry.memory_max, name.quota_at(state.level)]
-        .into_iter()
-        .find(|quota| !matches!(*quota, 0 | UNLIMITED))
-    {
-        Some(quota) => BYTES_MAX.min(quota / QUOTA_DIVISOR),
-        None => BYTES_MAX,
-    };
+    // The limit of a partition falls when others grow, which must not cost it its records.
+    let is_pooled = state.is_partition() && level::V6 <= state.level;
+    let share = if is_pooled { state.entry.memory_share } else { 0 };
+    let bytes_max =
+        match [share, state.entry.eviction.bytes, state.entry.memory_max, name.quota_at(state.level)]
+            .into_iter()
+            .find(|quota| !matches!(*quota, 0 | UNLIMITED))
+        {
+            Some(quota) => BYTES_MAX.min(quota / QUOTA_DIVISOR),
+            None => BYTES_MAX,
+        };
     let client_bytes_max = CLIENT_BYTES_MAX.min(bytes_max / 2);
     let mut buffer = [0; _];
     let key = key_of(name.client, &mut buffer);
