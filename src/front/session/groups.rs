@@ -579,6 +579,13 @@ impl Groups {
         self[handle].pool.is_some_and(|pool| self.pools[pool].0.must_wait(self.pending_growth + growth))
     }
 
+    /// Call it when a write waits because of `awaits_limit`.
+    pub fn begin_wait(&mut self, handle: Handle) {
+        if let Some(pool) = self[handle].pool {
+            self.pools[pool].0.begin_wait(self.turn.began);
+        }
+    }
+
     #[cold]
     fn pending_growth_of(&self, pool: Option<usize>) -> u64 {
         self.states.iter().filter(|group| group.pool == pool).map(|it| it.gather.pending_growth()).sum()

@@ -111,12 +111,13 @@ impl Session {
 
     /// Delays a write that may add data, while its partition's limit lags behind the free space of its class.
     #[cold]
-    fn await_limit(&mut self, context: &SessionContext, submission: Submission) -> Result<(), Refusal> {
+    fn await_limit(&mut self, context: &mut SessionContext, submission: Submission) -> Result<(), Refusal> {
         let Submission { op, cost, is_part, .. } = submission;
         let may_grow = 0 < cost.growth || op.may_grow() || op.group() == Group::Scripting && !op.is_read();
         if !may_grow || is_part || context.draining {
             return Ok(());
         }
+        context.groups.begin_wait(submission.handle);
         self.login.paused_until = Some(context.now.after(std::time::Duration::from_millis(10)));
         Err(Refusal::Wait(Stop::Waiting))
     }
