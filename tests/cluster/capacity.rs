@@ -68,6 +68,8 @@ fn a_full_class_is_reported_with_its_remedy_while_a_node_is_down() {
 fn any_partition_gets_all_free_space_also_with_a_node_down() {
     let mut cluster = Cluster::init("capacity-pool", 4).serving();
     let classes = ["raft", "pbft", "eventual"];
+    // An eventual class stores each value twice.
+    let is_whole_quota = |name, keys: u64| (380..420).contains(&(keys * (1 + u64::from(name == "eventual"))));
     let filled = classes.map(|name| {
         let nodes = if name == "raft" { " --nodes 1,2,4" } else { "" };
         cluster.ctl_ok(format!(
@@ -75,7 +77,7 @@ fn any_partition_gets_all_free_space_also_with_a_node_down() {
         ));
         assert_eq!(cluster.served(1, format!("EXISTS {name}:{{a}}0")), Reply::Integer(0));
         let keys = fill(&cluster, &format!("{name}:{{a}}"));
-        assert!((380..420).contains(&keys), "{name}: {keys}");
+        assert!(is_whole_quota(name, keys), "{name}: {keys}");
         assert_eq!(fill(&cluster, &format!("{name}:{{b}}")), 0, "{name}");
         keys
     });
@@ -89,7 +91,7 @@ fn any_partition_gets_all_free_space_also_with_a_node_down() {
         cluster.served(1, format!("DEL {name}:{{b}}0"));
         (0..keys).for_each(|n| _ = cluster.served(1, format!("DEL {name}:{{a}}{n}")));
         let again = fill(&cluster, &format!("{name}:{{b}}"));
-        assert!((380..420).contains(&again), "{name}: {again}");
+        assert!(is_whole_quota(name, again), "{name}: {again}");
     }
 }
 

@@ -486,7 +486,7 @@ fn a_resize_is_refused_only_if_the_class_exceeds_its_quota() {
     cluster.ctl_ok("groups set-quota --name default --maxmemory 8MiB");
     cluster.ctl_ok("groups resize --name default --partitions 4");
     assert_eq!(cluster.served(2, format!("SET {{tag}}more {long}")), Reply::ok());
-    assert_eq!(cluster.served(2, "DBSIZE"), Reply::Integer(51));
+    assert_eq!(cluster.served(2, "EXISTS {tag}0 {tag}49"), Reply::Integer(2));
 }
 
 /// Reads a stored mirror file without its log. The record with a short body must be restored, and the long

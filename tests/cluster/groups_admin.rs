@@ -230,7 +230,9 @@ fn a_node_that_was_down_follows_a_new_operator_key_and_a_new_quota() {
         let has_quota = |group: Value| group["maxmemory"] == 1 << 20 && group["maxmemory_applied"] == true;
         await_true(|| has_quota(cluster.group(4, name)), || format!("node 4 has the quota of {name}"));
         let set = |n| cluster.served(4, format!("SET {key}{{t}}{n} {}", "v".repeat(200_000)));
-        assert!(set(0).is_ok() && (1..8).any(|n| set(n).is_error("OOM")), "{name}");
+        // The two partitions of the default class get the least quota, which is 1 MiB for each.
+        let end = if name == "default" { 12 } else { 8 };
+        assert!(set(0).is_ok() && (1..end).any(|n| set(n).is_error("OOM")), "{name}");
     }
     ctl_json(&cluster, "groups set-quota --name a --maxmemory 0 --operator-key next.key");
     assert_eq!(cluster.served(2, format!("SET a:more {}", "v".repeat(400_000))), Reply::ok());

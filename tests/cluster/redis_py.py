@@ -33,7 +33,7 @@ def partitioned() -> None:
         batch.append(key, "!")
     assert batch.execute() == [len(key) + 1 for key in keys]
     assert cluster.mset({"{t}1": "x", "{t}2": "y"}) and cluster.delete("{t}1", "{t}2") == 2
-    assert set(cluster.scan_iter()) == set(keys) and sorted(cluster.keys()) == sorted(keys)
+    assert set(cluster.scan_iter()) == set(keys) and sorted(cluster.keys(target_nodes=cluster.PRIMARIES)) == sorted(keys)
     assert cluster.flushall() and plain.dbsize() == 0
 
 

@@ -38,7 +38,7 @@ def check(cluster: Cluster, when: str) -> None:
             results[name] = application.expect("result").split()
         first, *others = leaders(cluster)
         is_agreed = all(other == first for other in others)
-        return is_agreed and all(result == [str(len(KEYS))] * 5 for result in results.values()) or None
+        return (is_agreed and all(result == [str(len(KEYS))] * 5 for result in results.values())) or None
 
     try:
         wait_for("all clients to see each key once", are_right)

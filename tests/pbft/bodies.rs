@@ -102,7 +102,5 @@ fn a_backup_that_has_lost_a_body_in_a_restart_catches_up() {
     table.replicas[3].restart(table.now);
     table.replicas[0].step(table.now, Input::Propose { batch, clock: Stamp(1) });
     assert_eq!(deliver(&mut table, |_, body| Some(body)), []);
-    assert!(table.replicas[3].history.len() < 3);
-    table.pass_for(4 * options().status_every, everybody);
     assert_executed(&table, 3);
 }

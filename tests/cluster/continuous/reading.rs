@@ -158,7 +158,7 @@ fn a_command_is_found_in_every_form_in_which_it_runs() {
         .into_iter()
         .filter(is_eventual)
         .for_each(|it| std::fs::remove_file(it).unwrap());
-    refused(here, "inspect backup b", 7, "a checkpoint of the eventual group 4 is missing");
+    refused(here, "inspect backup b", 7, "the newest checkpoint of the eventual group 4 is missing");
 }
 
 #[test]

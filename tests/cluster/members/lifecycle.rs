@@ -41,7 +41,9 @@ pub fn move_ports(cluster: &mut Cluster, node: usize) -> String {
 #[test]
 fn one_node_and_then_all_nodes_get_new_addresses() {
     for (protocol, count) in [("raft", 2), ("pbft", 4)] {
-        let mut cluster = Cluster::init_flags("readdress", count, &["--protocol", protocol]).serving();
+        // Without a cluster port, `CLUSTER NODES` shows the client addresses.
+        let cluster = Cluster::init_flags("readdress", count, &["--protocol", protocol]);
+        let mut cluster = cluster.with("client", "cluster_port", 0).serving();
         assert_eq!(cluster.served(1, ["SET", "k", "v"]), Reply::ok());
         for moved in [1..=1, 1..=count] {
             moved.clone().for_each(|node| cluster.kill(node));
