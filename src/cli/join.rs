@@ -368,9 +368,11 @@ mod tests {
         let first =
             init::create(&InitArgs { base_port: 9300, ..args(scratch.path(), "pbft", None) }).unwrap();
         let of = &first.nodes[1].config;
-        let more = "[client]\nnotify_keyspace_events = 'Ex'\npassword = 'hunter2'\nlisten = '127.0.0.1:9399'\n\
-                    [raft]\nheartbeat = '7ms'\n[peer]\nencrypt = false\n[admin]\nopen_reads = false\n";
-        std::fs::write(of, std::fs::read_to_string(of).unwrap().replace("[admin]\n", more)).unwrap();
+        let more = "[raft]\nheartbeat = '7ms'\n[peer]\nencrypt = false\n[admin]\nopen_reads = false\n";
+        let client =
+            "[client]\nnotify_keyspace_events = 'Ex'\npassword = 'hunter2'\nlisten = '127.0.0.1:9399'\n";
+        let text = std::fs::read_to_string(of).unwrap();
+        std::fs::write(of, text.replace("[admin]\n", more).replace("[client]\n", client)).unwrap();
         let args = InitArgs { segment_bytes: "8MiB".into(), ..args(scratch.path(), "raft", Some(101)) };
         let typed = ["segment_bytes", "protocol"];
         let node = create_in(None, &typed, &args, of).unwrap();

@@ -273,13 +273,14 @@ fn readdress(cluster: &mut Cluster) {
 }
 
 fn set_quota(cluster: &Cluster, class: &str) -> Result<(), String> {
-    let (mut client, large) = (cluster.client(1), [1, 2].map(|number| format!("{class}:{{a}}{number}")));
+    let (mut client, large) =
+        (cluster.client(1), [1, 2, 3, 4].map(|number| format!("{class}:{{a}}{number}")));
     for key in &large {
         assert_eq!(client.served(["SET", key, &"v".repeat(550 << 10)]), Reply::ok());
     }
     try_ctl(cluster, &format!("groups set-quota --name {class} --maxmemory 2MiB"))?;
     client.ask_until(format!("SET {class}:{{a}}more v"), |reply| reply.is_error("OOM"));
-    assert!(matches!(client.served(["DEL", &large[0], &large[1]]), Reply::Integer(_)));
+    assert!(matches!(client.served(format!("DEL {}", large.join(" "))), Reply::Integer(_)));
     client.ask_until(format!("SET {class}:{{a}}more v"), Reply::is_ok);
     Ok(())
 }

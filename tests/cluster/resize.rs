@@ -137,8 +137,12 @@ fn a_loaded_cluster_grows_from_three_nodes_to_six_and_back_with_kills() {
     };
     let load = Load::start(&cluster);
     load.await_more(50);
-    let large = format!("SET large {}", "v".repeat(5 << 20));
-    assert!(cluster.served(1, &large).is_error("OOM"));
+    // One key in each partition. Together they exceed the quota of a node.
+    let large = ["a", "b", "c", "d"].map(|tag| format!("SET {{{tag}}}large {}", "v".repeat(9 << 19)));
+    let delete = "DEL {a}large {b}large {c}large {d}large";
+    large[..3].iter().for_each(|set| assert_eq!(cluster.served(1, set), Reply::ok()));
+    assert!(cluster.served(1, &large[3]).is_error("OOM"));
+    cluster.served(1, delete);
     for id in 4..=6 {
         let file = cluster.start_new(id);
         cluster.await_ctl(["members", "add", "--member", &file]);
@@ -148,8 +152,8 @@ fn a_loaded_cluster_grows_from_three_nodes_to_six_and_back_with_kills() {
     cluster.await_all();
     cluster.await_ctl("groups rebalance");
     await_replicas(&cluster, 2);
-    cluster.ask_until(1, &large, Reply::is_ok);
-    cluster.served(1, "DEL large");
+    large.iter().for_each(|set| _ = cluster.ask_until(1, set, Reply::is_ok));
+    cluster.served(1, delete);
     load.await_more(50);
     cluster.kill(6);
     for id in [6, 5, 4] {

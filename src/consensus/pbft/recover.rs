@@ -347,8 +347,7 @@ impl Pbft {
     fn start(setup: Setup, now: Instant, (slot, stamp): (Slot, Stamp), mut replay: Replay) -> Pbft {
         let Setup { cluster, group, me, members, start_epoch, state, boot, options, keys } = setup;
         options.check();
-        let members: Vec<NodeId> = members.iter().collect();
-        let quorum = options.quorum(members.len());
+        let (quorum, members) = (options.quorum(members.len()), members.iter().collect());
         // Lagging peers may still want logged values that the snapshot already covers.
         let mut decided = replay.decided(replay.decided_since(slot));
         let replayed = decided.split_off(decided.iter().take_while(|(_, entry)| entry.slot <= slot).count());

@@ -346,19 +346,18 @@ fn pbft_message() -> impl Strategy<Value = pbft::Message> {
         filled().prop_map(|proposals| M::Shown { proposals }),
         filled().prop_map(|proof| M::Accuse { proof }),
         epoch_vote().prop_map(M::EpochVote),
-        (epoch_vote(), prop::collection::btree_map(1..64_u8, any::<u8>(), 0..5)).prop_map(
-            |(statement, signers)| {
-                let signatures =
-                    signers.into_iter().map(|(node, n)| (NodeId(node), Signature([n; 64]))).collect();
-                M::EpochCertificate(EpochCertificate {
-                    vote: statement.vote,
-                    membership: membership(statement.epoch),
-                    signatures,
-                    cosignatures: Vec::new(),
-                })
-            }
-        ),
+        epoch_certificate().prop_map(M::EpochCertificate),
     ]
+}
+
+fn epoch_certificate() -> impl Strategy<Value = EpochCertificate> {
+    let signers = prop::collection::btree_map(1..64_u8, any::<u8>(), 0..5);
+    (epoch_vote(), signers).prop_map(|(statement, signers)| EpochCertificate {
+        vote: statement.vote,
+        membership: membership(statement.epoch),
+        signatures: signers.into_iter().map(|(node, n)| (NodeId(node), Signature([n; 64]))).collect(),
+        cosignatures: Vec::new(),
+    })
 }
 
 fn epoch_vote() -> impl Strategy<Value = EpochVote> {

@@ -33,7 +33,7 @@ pub(crate) type Share<'a> = (&'a dyn Fn(GroupId) -> bool, u64);
 
 /// Returns the cursor without its tag, and the tag of the next one. That is 0 if the scan is to visit all groups.
 fn untag(routes: &Routes, sent: u64, share: Option<Share<'_>>) -> (u64, u64) {
-    if cursor(routes.router.catalog().next_group, 0) >> TAG_SHIFT != 0 {
+    if cursor(routes.router.catalog().next_group, 0) >> TAG_SHIFT != 0 || TAGS <= sent >> TAG_SHIFT {
         return (sent, 0);
     }
     let tag = share.map_or(0, |(_, masters)| (1 + masters % (TAGS - 1)) << TAG_SHIFT);

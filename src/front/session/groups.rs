@@ -96,8 +96,8 @@ pub(crate) struct Group {
     pub memory: u64,
     /// The index of its class in `Groups::pools`, if this node has the partitions that it writes to.
     pool: Option<usize>,
-    /// The size that the group may reach, as far as this node knows; 0 for any.
-    memory_max: u64,
+    /// Whether the group may use the whole quota of its class.
+    is_pooled: bool,
     /// The front end's numbers for the open write batch and read batch; 0 while a batch is empty.
     numbers: [u64; 2],
     /// The limit on this front end's batches in flight to the group, for writes and for reads.
@@ -199,7 +199,7 @@ impl Group {
             partitions: Vec::new(),
             memory: 0,
             pool: None,
-            memory_max: 0,
+            is_pooled: false,
             numbers: [0; 2],
             batches_max: usize::MAX,
             is_listed: false,
@@ -230,8 +230,7 @@ impl Group {
             Some(_) => gather.lingering.linger = Duration::ZERO,
         }
         self.memory = view.extent.memory.get();
-        let is_pooled = view.pool.bytes != 0 && (!view.is_member || level::V6 <= view.level.get());
-        self.memory_max = if is_pooled { view.pool.bytes } else { view.memory_max };
+        self.is_pooled = view.pool.bytes != 0 && (!view.is_member || level::V6 <= view.level.get());
         self.samples_reads = self.eviction.follows_use()
             && !self.id.is_class()
             && 0 < view.memory_max
@@ -569,7 +568,8 @@ impl Groups {
             return false;
         }
         let free = group.pool.map_or(u64::MAX, |pool| self.pools[pool].0.free);
-        0 < group.memory_max && group.memory_max < group.memory + group.gather.pending_growth() + growth
+        let memory_max = if group.is_pooled { group.view.pool.bytes } else { group.view.memory_max };
+        0 < memory_max && memory_max < group.memory + group.gather.pending_growth() + growth
             || free < self.pending_growth + growth && free < self.pending_growth_of(group.pool) + growth
     }
 

@@ -11,10 +11,10 @@
 //! it.
 
 use super::client::DestinationClient;
-use super::eventual::{NEIGHBOURS_MS, SequenceCheck};
 use super::inventory::{Inventory, Key, key_of};
 use super::ledger::{Ledger, Progress, Stretch, TAKEOVER_MS};
 use super::objects::{self, Checkpoint, NODES, PARTS, Row, numbers};
+use super::sequence::{NEIGHBOURS_MS, SequenceCheck};
 use super::shipping::Shipping;
 use super::{Failure, retention};
 use quorate_core::base::{Arrange, GROUP_ONE, SortedMap, SortedSet, lock};

@@ -174,11 +174,6 @@ fn with_pipelines() -> Store {
 /// The fixture is a snapshot of `with_pipelines`. Never regenerate it.
 #[test]
 fn pipelines_run_in_the_order_of_their_positions() {
-    std::fs::write(
-        "/tmp/w/pipelines.hex",
-        quorate_core::base::hex::to_hex(&crate::tests::transactions::snapshot(&mut with_pipelines())) + "\n",
-    )
-    .unwrap(); //TEMP
     for mut store in [with_pipelines(), restore(&from_hex(include_str!("pipelines.hex").trim()).unwrap())] {
         assert_eq!(apply_batch(&mut store, Stamp(1001), 0, batch("GET a")).bytes, LOCKED);
         assert_eq!(send(&mut store, 1001, (2, Verb::Commit, 0), &[]), Status::Wait.reply(0, &[]));
