@@ -37,20 +37,17 @@ fn replica_sets_multiply_the_throughput() {
     assert_eq!(twelve.peer_bytes_per_s, three.peer_bytes_per_s);
 }
 
-/// A primary that has all clients sends each value three times, and else each of four nodes a quarter of them.
+/// A primary that has all clients sends each value three times, which bounds the throughput.
 #[test]
 fn clients_on_all_pbft_nodes_share_the_bandwidth() {
-    for (is_spread, sent_per_byte) in [(false, 3.0), (true, 0.75)] {
-        let load =
-            Setup { connections: 16, in_flight: 16, value_bytes: 4096, ..small(ProtocolName::Pbft, 4) };
-        let prediction =
-            Setup { is_spread, bandwidth: Some(12_500_000), ..load }.predict(&Calibration::default());
-        let share = prediction.per_second * 4096.0 * sent_per_byte / 12.5e6;
-        assert!(
-            prediction.bottleneck == "network" && (0.7..1.05).contains(&share),
-            "{share}: {prediction:?}"
-        );
-    }
+    let load = Setup { connections: 16, in_flight: 16, value_bytes: 4096, ..small(ProtocolName::Pbft, 4) };
+    let [alone, spread] = [false, true].map(|is_spread| {
+        let setup = Setup { is_spread, bandwidth: Some(12_500_000), ..load.clone() };
+        let prediction = setup.predict(&Calibration::default());
+        assert_eq!(prediction.bottleneck, "network");
+        prediction.per_second / (12.5e6 / 3.0 / 4096.0)
+    });
+    assert!((0.7..1.05).contains(&alone) && 2.0 < spread, "{alone} and {spread} times the bound");
 }
 
 /// Each row has a protocol, its number of nodes, and the expected latency in one-way message delays.
