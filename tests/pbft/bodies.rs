@@ -80,7 +80,7 @@ pub fn an_origin_that_withholds_or_varies_bodies_delays_only_itself() {
         deliver(&mut table, cheat);
         assert_executed(&table, 3);
 
-        table.now = table.now.after(options().request_timeout / 4);
+        table.now = table.now.after(Duration::from_millis(10));
         table.replicas[0].tick(table.now);
         let receivers = deliver(&mut table, cheat);
         assert_executed(&table, 4);

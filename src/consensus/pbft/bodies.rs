@@ -8,9 +8,7 @@
 //!
 //! The primary *delays* the batch until the backups hold its body, but briefly, and without delaying other
 //! origins. It waits only for those that held the origin's last body in time. So an origin that withholds or
-//! varies bodies gets them sent by the primary, and a silent backup costs one wait. While more than `f`
-//! backups lack a body, the origin's link is slow, and the delay may be longer. Sending those bodies itself
-//! would make the primary's link the slowest.
+//! varies bodies gets them sent by the primary, and a silent backup costs one wait.
 //!
 //! A backup keeps a body much longer than the primary relies on that. If it still lacks one, as after a
 //! restart, it treats the pre-prepare as lost, and the primary resends it with the bodies. The backup then
@@ -99,10 +97,10 @@ impl Bodies {
         self.delayed.remove(&BodyId::of_batch(batch));
     }
 
-    /// The number of backups that are worth waiting for, and lack the body.
-    fn missing(&self, id: &BodyId) -> usize {
-        let holders = self.holders.range((id.origin, NodeId(0))..=(id.origin, NodeId(u8::MAX)));
-        holders.filter(|(_, holder)| holder.is_awaited && holder.position(id).is_none()).count()
+    /// Whether a backup that is worth waiting for lacks the body.
+    fn is_missing(&self, id: &BodyId) -> bool {
+        let mut holders = self.holders.range((id.origin, NodeId(0))..=(id.origin, NodeId(u8::MAX)));
+        holders.any(|(_, holder)| holder.is_awaited && holder.position(id).is_none())
     }
 
     /// Whether `backup` holds the body. It holds it for one pre-prepare only.
@@ -180,28 +178,16 @@ impl Pbft {
         let holder = self.bodies.holders.entry((id.origin, from)).or_default();
         holder.add(id, Some(now));
         holder.is_awaited = true;
-        if let Some(end) = self.bodies.delayed.remove(&id)
-            && let Some(delay) = self.delay_for(&id)
-        {
-            self.bodies.delayed.insert(id, end.min(now.after(delay)));
-        }
-    }
-
-    /// How much longer a batch may wait for the backups that lack its body. `None` if none does.
-    fn delay_for(&self, id: &BodyId) -> Option<Duration> {
-        match self.bodies.missing(id) {
-            0 => None,
-            few if few <= self.quorum.f() => Some(self.hold_max()),
-            _ => Some(self.changing.timeout.span() / 4),
+        if !self.bodies.is_missing(&id) {
+            self.bodies.delayed.remove(&id);
         }
     }
 
     /// As primary, delays a batch that has just been scheduled, if backups are about to hold its body.
     pub(super) fn await_holders(&mut self, now: Instant, id: BodyId, body: &Body) {
-        if self.is_large(body)
-            && let Some(delay) = self.delay_for(&id)
-        {
-            self.bodies.delayed.insert(id, now.after(delay));
+        if self.is_large(body) && self.bodies.is_missing(&id) {
+            let end = now.after(self.hold_max());
+            self.bodies.delayed.insert(id, end);
         }
     }
 
