@@ -2,7 +2,7 @@
 //! which commands `--find` finds in its log. `await_shipped` waits until the backup has every acknowledged
 //! write.
 
-use super::super::harness::{Cluster, Reply, Run, copy_directory, quorate_in};
+use super::super::harness::{Cluster, Reply, Run, await_true, copy_directory, quorate_in};
 use super::{PROBE, await_shipped, json, moment, noise, refused, show_time};
 use quorate_core::base::Prng;
 use quorate_runtime::io::scratch::Scratch;
@@ -187,7 +187,9 @@ fn the_loss_of_a_checkpoint_of_an_eventual_class_is_reported() {
 
     let cluster = cluster.serving();
     save(&cluster, "seen:3");
-    assert_eq!(await_shipped(&cluster)["gaps"].as_array().unwrap().len(), 1);
+    // If the node had not stored its progress, only its next comparison with the log finds the loss.
+    let status = || cluster.ctl("backup status").1;
+    await_true(|| status()["gaps"].as_array().is_some_and(|gaps| gaps.len() == 1), || status().to_string());
     assert_eq!(json(here, "inspect backup b")["gaps"].as_array().unwrap().len(), 1);
     refused(here, &format!("restore --from b --dir refused --until {within}"), 7, "lacks the class seen");
     assert_eq!(json(here, &format!("restore --from b --dir before --until {before}"))["keys"], whole - 1);
