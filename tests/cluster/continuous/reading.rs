@@ -174,6 +174,8 @@ fn the_loss_of_a_checkpoint_of_an_eventual_class_is_reported() {
         show_time(await_shipped(cluster)["restorable_ms"].as_u64().unwrap())
     };
     let (before, within) = (save(&cluster, "seen:1"), save(&cluster, "seen:2"));
+    // Without a later write, the node could replace the lost checkpoint by an equal one, which leaves no gap.
+    assert_eq!(cluster.served(1, "SET seen:2 2"), Reply::ok());
     cluster.kill_all();
     let whole = json(here, "restore --from b --dir whole")["keys"].as_u64().unwrap();
 
