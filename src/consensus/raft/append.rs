@@ -178,7 +178,8 @@ impl Raft {
                 Some(_) => self.cut(slot),
                 None => (),
             }
-            if entry.stamp < self.log.last_mark().stamp || entry.term < self.log.last_mark().term {
+            let last = self.log.last_mark();
+            if (entry.term, entry.stamp) < (last.term, last.stamp) {
                 out.fault(from, FaultKind::Disordered { slot });
                 return false;
             }
@@ -233,8 +234,8 @@ impl Raft {
     }
 }
 
-/// Finds the first slot at which the entries are not consecutive, a term or timestamp decreases, or a term
-/// exceeds the leader's.
+/// Finds the first slot at which the entries are not consecutive, a term decreases, a timestamp decreases
+/// within a term, or a term exceeds the leader's.
 fn first_disorder(prev_slot: Slot, prev_term: Term, leader: Term, entries: &[Entry]) -> Option<Slot> {
     let mut slot = prev_slot;
     let mut term = prev_term;
@@ -244,7 +245,7 @@ fn first_disorder(prev_slot: Slot, prev_term: Term, leader: Term, entries: &[Ent
     let mut timestamp = entries.first().map_or_else(Default::default, |e| e.stamp);
     for entry in entries {
         slot = slot.next();
-        if entry.slot != slot || entry.term < term || leader < entry.term || entry.stamp < timestamp {
+        if entry.slot != slot || leader < entry.term || (entry.term, entry.stamp) < (term, timestamp) {
             return Some(slot);
         }
         term = entry.term;

@@ -41,7 +41,9 @@ pub struct LogCache {
     compacted: Mark,
     /// The last entry that is not in memory.
     base: Mark,
-    /// Invariant: consecutive from `base.slot + 1`, and terms and timestamps never decrease.
+    /// Invariant: consecutive from `base.slot + 1`, terms never decrease, and timestamps do not within a term.
+    /// A new leader may know only an earlier timestamp of its last entry, because a snapshot of a group that
+    /// has stopped for a protocol switch has the time of the stop.
     entries: VecDeque<Entry>,
     /// The total size of the bodies in `entries`.
     bytes: usize,
@@ -253,7 +255,7 @@ impl LogCache {
         assert!(self.compacted.slot <= self.base.slot);
         assert_eq!(self.bytes, self.entries.iter().map(|e| e.body.len()).sum::<usize>());
         assert!(self.entries.iter().zip(self.base.slot.0 + 1..).all(|(e, slot)| e.slot.0 == slot));
-        assert!(self.entries.iter().is_sorted_by(|a, b| a.term <= b.term && a.stamp <= b.stamp));
+        assert!(self.entries.iter().is_sorted_by_key(|entry| (entry.term, entry.stamp)));
         assert!(self.runs.iter().zip(self.runs.iter().skip(1)).all(|(a, b)| a.0 < b.0 && a.1 < b.1));
         assert_eq!(self.runs.is_empty(), self.compacted.slot == self.last());
         assert!(self.runs.front().is_none_or(|(first, _)| *first == self.compacted.slot.next()));

@@ -209,6 +209,17 @@ fn a_follower_commits_only_entries_known_to_match() {
 }
 
 #[test]
+fn a_timestamp_may_fall_only_with_a_new_term() {
+    let early = |term, slot| Entry { stamp: Stamp::ZERO, ..entry(term, slot) };
+    let mut bed = TestBed::follower();
+    bed.append(1, (0, 0), 0, &[1]);
+    bed.receive(B, append_message(1, (1, 1), 0, vec![early(1, 2)]));
+    assert_eq!((bed.terms(), bed.out.faults.len()), (vec![1], 1));
+    bed.receive(B, append_message(3, (1, 1), 0, vec![entry(1, 2), early(3, 3)]));
+    assert_eq!((bed.terms(), bed.out.faults.len()), (vec![1, 1, 3], 1));
+}
+
+#[test]
 fn a_late_shorter_append_removes_nothing() {
     let mut bed = TestBed::follower();
     bed.append(1, (0, 0), 0, &[1, 1, 1]);
