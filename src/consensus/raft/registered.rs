@@ -77,7 +77,7 @@ impl ext::Status for Raft {
     fn followers(&self) -> Vec<ReplicationStatus> {
         let standing =
             |Follower { id, matched, heard, mode, .. }| ReplicationStatus { id, matched, heard, mode };
-        self.status().followers.into_iter().map(standing).collect()
+        self.each_follower().map(standing).collect()
     }
     fn has_lost_entries(&self) -> bool {
         self.has_lost_entries()

@@ -122,7 +122,23 @@ impl Raft {
     }
     /// Returns a copy of the replica's full status.
     pub fn status(&self) -> Status {
-        let followers = self.peers.iter().map(|p| Follower {
+        Status {
+            role: self.role,
+            leader: self.leader,
+            term: self.term,
+            commit: self.commit,
+            applied: self.applied,
+            durable: self.writes.slot(),
+            last: self.log.last(),
+            compacted: self.log.compacted().slot,
+            cached: self.log.len(),
+            elections: self.elections,
+            followers: self.each_follower().collect(),
+        }
+    }
+
+    pub(super) fn each_follower(&self) -> impl Iterator<Item = Follower> {
+        self.peers.iter().map(|p| Follower {
             id: p.id,
             matched: p.matched,
             next: p.next,
@@ -135,19 +151,6 @@ impl Raft {
                 Mode::Replicate => "replicate",
                 Mode::Snapshot(_) => "snapshot",
             },
-        });
-        Status {
-            role: self.role,
-            leader: self.leader,
-            term: self.term,
-            commit: self.commit,
-            applied: self.applied,
-            durable: self.writes.slot(),
-            last: self.log.last(),
-            compacted: self.log.compacted().slot,
-            cached: self.log.len(),
-            elections: self.elections,
-            followers: followers.collect(),
-        }
+        })
     }
 }

@@ -42,6 +42,17 @@ impl Lingering {
         open_max: usize::MAX,
         bytes_max: usize::MAX,
     };
+    /// For one of several partitions. Each gets only its share of the commands, so a small batch waits longer.
+    fn of_partition(partitions: u32) -> Lingering {
+        let linger_few = Lingering::LEADER.linger * partitions.min(PARTITIONS_MAX);
+        Lingering { few: COMMANDS_PER_PARTITION, linger_few, ..Lingering::LEADER }
+    }
+    /// For the coordinator of a class. Its batch costs two log entries in each partition.
+    pub(crate) fn of_coordinator(partitions: u32) -> Lingering {
+        let each = Lingering::of_partition(partitions);
+        let few = each.few * partitions.min(PARTITIONS_MAX);
+        Lingering { few, linger_few: 2 * each.linger_few, ..each }
+    }
     /// These limits, adjusted by the group's batch setting.
     pub(crate) fn tuned(self, tuning: &Tuning) -> Lingering {
         let setting = &SETTINGS[tuning.batching.load(Relaxed)];
@@ -54,10 +65,11 @@ impl Lingering {
         }
     }
     /// The limits for a group with this value of `Facts::replicas`, which is 0 unless the group's protocol is
-    /// all-to-all.
-    pub(crate) fn of(replicas: u64) -> Lingering {
+    /// all-to-all, in a class of this many `partitions`.
+    pub(crate) fn of(replicas: u64, partitions: u32) -> Lingering {
         match replicas {
-            0 => Lingering::LEADER,
+            0 if partitions == 1 => Lingering::LEADER,
+            0 => Lingering::of_partition(partitions),
             replicas => Lingering::all_to_all(replicas as usize),
         }
     }
@@ -136,6 +148,11 @@ impl std::ops::SubAssign for Cost {
 
 /// A batch is closed when its replies may have this many bytes, because the store produces them all at once.
 pub(crate) const REPLIES_AIM: u64 = 2 << 20;
+
+/// With fewer commands, the log entry of a partition costs more than they do.
+const COMMANDS_PER_PARTITION: u32 = 32;
+/// Further partitions do not make a batch wait longer.
+const PARTITIONS_MAX: u32 = 16;
 
 /// A smaller batch gains more by sharing its fixed costs than by overlapping with another.
 const LARGE_BYTES: usize = 64 << 10;
@@ -391,7 +408,7 @@ impl Gather {
         let Lingering { linger, few, linger_few, open_max, .. } = self.lingering;
         let BatchQueue { pending, pending_bytes, answered_bytes, last_count, .. } = &self.writes;
         let are_large = (LARGE_BYTES * pending.len().max(1)) as u64 <= *pending_bytes;
-        let linger = if few == 0 && are_large && MANY_COMMANDS <= *last_count {
+        let linger = if few <= COMMANDS_PER_PARTITION && are_large && MANY_COMMANDS <= *last_count {
             // The group is busy, so a small batch would only add its fixed costs. All-to-all groups have `few` for that.
             4 * linger
         } else if LARGE_BYTES <= *answered_bytes {
@@ -499,6 +516,20 @@ mod tests {
     }
     fn key(name: &'static str) -> impl Iterator<Item = &'static [u8]> {
         std::iter::once(name.as_bytes())
+    }
+
+    #[test]
+    fn a_small_batch_of_a_partition_waits_longer_but_only_for_one_in_flight() {
+        let at = |millis| Instant::ZERO.after(Duration::from_millis(millis));
+        for (partitions, commands, due) in [(1, 1, 1), (4, 1, 4), (256, 1, 16), (256, 32, 1)] {
+            let mut batcher = Batcher::new(Lingering::of(0, partitions));
+            batcher.add(at(0), 1, 10, usize::MAX);
+            assert!(batcher.leave_due(at(0)).is_some());
+            batcher.add(at(0), commands, 10, usize::MAX);
+            assert_eq!((batcher.leave_due(at(0)), batcher.due()), (None, Some(at(due))));
+            batcher.settle(1, at(0), at(0));
+            assert!(batcher.leave_due(at(0)).is_some());
+        }
     }
 
     #[test]
@@ -645,19 +676,22 @@ mod tests {
 
     #[test]
     fn the_threshold_for_a_small_batch_grows_with_the_number_of_replicas() {
-        assert_eq!([0, 4].map(Lingering::of), [Lingering::LEADER, Lingering::all_to_all(4)]);
-        let mut gather = Gather::new(Lingering::of(4));
+        assert_eq!(
+            [0, 4].map(|replicas| Lingering::of(replicas, 1)),
+            [Lingering::LEADER, Lingering::all_to_all(4)]
+        );
+        let mut gather = Gather::new(Lingering::of(4, 1));
         let now = Instant(1);
         gather.writes.add(Op::Incr, 0, cost(0, 0), key("alone"));
         assert!(gather.leave_due_writes(now).is_some(), "nothing is on its way");
-        let few = Lingering::of(4).few;
+        let few = Lingering::of(4, 1).few;
         for _ in 0..few {
             gather.writes.add(Op::Incr, 0, cost(0, 0), key("a"));
         }
         assert_eq!(gather.leave_due_writes(now), None);
-        assert_eq!(gather.due(), Some(now.after(Lingering::of(4).linger)));
-        gather.lingering = Lingering::of(7);
-        assert_eq!(gather.due(), Some(now.after(Lingering::of(7).linger_few)), "of seven it is few");
+        assert_eq!(gather.due(), Some(now.after(Lingering::of(4, 1).linger)));
+        gather.lingering = Lingering::of(7, 1);
+        assert_eq!(gather.due(), Some(now.after(Lingering::of(7, 1).linger_few)), "of seven it is few");
     }
 
     #[test]

@@ -24,6 +24,9 @@ use std::future::poll_fn;
 use std::ops::Range;
 use std::task::Poll;
 
+/// The space that a share begins with, which saves most shares from growing.
+const SHARE_BYTES: usize = 8 << 10;
+
 /// A command of the batch, with its `SCOPE`.
 #[derive(Clone, Copy)]
 struct Item<'a> {
@@ -94,7 +97,8 @@ impl Plan<'_> {
 }
 
 fn items_of<'a>(batch: &'a [u8], contents: Option<&Contents>) -> Vec<Item<'a>> {
-    let (mut all, mut position, mut start) = (Vec::new(), 0, 0);
+    let mut all = Vec::with_capacity(contents.map_or(0, |it| it.commands.len()));
+    let (mut position, mut start) = (0, 0);
     let mut add = |bytes, has_scope, connection, key| {
         all.push(Item { bytes, has_scope, position, connection, key });
         position += 1 + u32::from(has_scope);
@@ -117,6 +121,9 @@ fn items_of<'a>(batch: &'a [u8], contents: Option<&Contents>) -> Vec<Item<'a>> {
 fn add(request: &mut Request<'_>, group: GroupId, command: &[u8], lock: impl FnOnce(&mut Vec<u64>)) -> Piece {
     let Share { commands, count, locks } = request.shares.entry(group).or_default();
     let first = locks.len();
+    if *count == 0 {
+        commands.reserve(SHARE_BYTES);
+    }
     commands.extend_from_slice(command);
     lock(locks);
     *count += 1;

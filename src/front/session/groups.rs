@@ -39,11 +39,6 @@ const OTHER_BATCHES_MAX: usize = 28;
 /// command, and for those with many.
 const SINGLE_BATCHES_MAX: usize = 128;
 const CLASS_BATCHES_MAX: usize = 16;
-/// A batch for the coordinator costs two log entries in each partition. So while another is in flight, it
-/// waits until it has this many commands per partition, but at most `LINGER_PER_PARTITION` per partition.
-const COMMANDS_PER_PARTITION: u32 = 32;
-const LINGER_PER_PARTITION: Duration = Duration::from_millis(2);
-const LINGER_PARTITIONS_MAX: usize = 16;
 /// A group may have this many bytes of commands, and of replies, in flight although other groups have used up the node's limit.
 const RESERVED_BYTES: u64 = 64 << 10;
 /// How long an idle group keeps its state, unless more than `KEPT_MAX` groups have one.
@@ -85,6 +80,8 @@ pub(crate) struct Group {
     pub samples_reads: bool,
     /// The first group of its class, if commands can span that class's partitions.
     pub class: Option<GroupId>,
+    /// The number of partitions of its class.
+    partition_count: u32,
     /// Which connection sent which commands of the open write batch and read batch.
     contents: [Contents; 2],
     /// Whether `contents` is tracked for each open batch. It is if `class` was set when the batch began, and
@@ -194,6 +191,7 @@ impl Group {
             eviction: Eviction::Never,
             samples_reads: false,
             class: None,
+            partition_count: 1,
             contents: Default::default(),
             has_contents: [false; 2],
             partitions: Vec::new(),
@@ -215,20 +213,13 @@ impl Group {
             self.sum_up_partitions();
         }
         let Group { view, gather, .. } = self;
-        let lingering = Lingering::of(view.replicas.get());
+        let lingering = match self.id.coordination() {
+            Some(Coordination::Batched) => Lingering::of_coordinator(self.partition_count),
+            Some(_) => Lingering { linger: Duration::ZERO, ..Lingering::LEADER },
+            None => Lingering::of(view.replicas.get(), self.partition_count),
+        };
         let lingering = view.tuning.as_ref().map_or(lingering, |tuning| lingering.tuned(tuning));
         gather.lingering = Lingering { open_max: lingering.open_max.min(self.batches_max), ..lingering };
-        match self.id.coordination() {
-            None => {}
-            Some(Coordination::Batched) => {
-                let partitions = self.partitions.len().min(LINGER_PARTITIONS_MAX) as u32;
-                let few = COMMANDS_PER_PARTITION * partitions;
-                let linger_few = LINGER_PER_PARTITION * partitions;
-                gather.lingering = Lingering { few, linger_few, open_max: CLASS_BATCHES_MAX, ..lingering };
-                gather.is_serial = true;
-            }
-            Some(_) => gather.lingering.linger = Duration::ZERO,
-        }
         self.memory = view.extent.memory.get();
         self.is_pooled = view.pool.bytes != 0 && (!view.is_member || level::V6 <= view.level.get());
         self.samples_reads = self.eviction.follows_use()
@@ -267,6 +258,7 @@ impl Group {
         let class = routes.router.class_with(self.id.group());
         self.eviction = class.map_or(Eviction::Never, |class| routes.router.catalog().eviction(class));
         self.class = class.filter(|class| is_transactional(class)).map(|class| class.first_group);
+        self.partition_count = class.map_or(1, |class| class.partitions);
         if let Some(coordination) = self.id.coordination() {
             self.partitions = class
                 .into_iter()
@@ -281,6 +273,7 @@ impl Group {
                 });
             }
             self.reads_in_log = true;
+            self.gather.is_serial = coordination == Coordination::Batched;
             self.batches_max =
                 if coordination == Coordination::Batched { CLASS_BATCHES_MAX } else { SINGLE_BATCHES_MAX };
             return;

@@ -264,7 +264,7 @@ pub struct ReplicaAgent {
     /// The counters of group 1 and of the shard as a whole.
     status: ReplicaStatus,
     /// The counters of each hosted group.
-    progress: SortedMap<GroupId, Progress>,
+    progress: SortedMap<GroupId, Box<Progress>>,
     /// Group 1 and the groups whose store is behind their core. Only these stores' counters are polled.
     applying: Applying,
     /// Keeps the shard's groups in line with the directory.
@@ -350,9 +350,9 @@ impl ReplicaAgent {
         let hosting = Hosting::new(&mut shard, node.directory, node.shard, node.logged, node.replicas);
         let first = shard.replica(GROUP_ONE).map(|replica| {
             status.leaderless.set(replica.capabilities.is_leaderless().into());
-            (GROUP_ONE, Progress::of_first(&observed, status.clone(), replica.engine.last()))
+            (GROUP_ONE, Box::new(Progress::of_first(&observed, status.clone(), replica.engine.last())))
         });
-        let progress: SortedMap<GroupId, Progress> = first.into_iter().collect();
+        let progress: SortedMap<GroupId, _> = first.into_iter().collect();
         let lost_seen = observed.peers.iter().map(|(_, counters)| counters.lost.get()).collect();
         let mut agent = ReplicaAgent {
             shard,

@@ -96,7 +96,8 @@ pub struct Shard<E> {
     options: Options,
     /// If set, each group's time limits follow from these and its protocol, instead of from `options`.
     times: Option<Times>,
-    replicas: SortedMap<GroupId, GroupReplica<E>>,
+    /// Boxed, so that a lookup reads few cache lines.
+    replicas: SortedMap<GroupId, Box<GroupReplica<E>>>,
     /// The era of each group that has switched protocols; every switch begins a new one. A dropped group stays here until its last records
     /// have been passed to the log.
     eras: SortedMap<GroupId, u32>,
@@ -251,7 +252,7 @@ impl<E: ProtocolExt> Shard<E> {
         {
             tasks.offload();
         }
-        let replaced = self.replicas.insert(group, replica);
+        let replaced = self.replicas.insert(group, Box::new(replica));
         assert!(replaced.is_none(), "group {group} is hosted twice");
         self.touched.push(group);
     }
@@ -322,11 +323,11 @@ impl<E: ProtocolExt> Shard<E> {
 
     /// Returns the group's replica, if this shard hosts it.
     pub fn replica(&self, group: GroupId) -> Option<&GroupReplica<E>> {
-        self.replicas.get(&group)
+        self.replicas.get(&group).map(Box::as_ref)
     }
     /// Returns the group's current members.
     pub(super) fn members(&self, group: GroupId) -> NodeSet {
-        self.replicas.get(&group).map_or(self.options.members, GroupReplica::members)
+        self.replica(group).map_or(self.options.members, GroupReplica::members)
     }
     /// Submits a reconfiguration request. The operator's signature authorizes it, so the core gets it ordered whichever replica leads.
     pub fn reconfigure(&mut self, now: Instant, clock: Stamp, group: GroupId, batch: Batch) {
@@ -349,7 +350,7 @@ impl<E: ProtocolExt> Shard<E> {
     }
     /// Iterates over the shard's replicas, with their group ids.
     pub(crate) fn replicas(&self) -> impl Iterator<Item = (GroupId, &GroupReplica<E>)> {
-        self.replicas.iter().map(|(group, replica)| (*group, replica))
+        self.replicas.iter().map(|(group, replica)| (*group, &**replica))
     }
     /// When the driver must call `settle` even if no input has arrived.
     pub fn deadline(&self) -> Option<Instant> {
@@ -625,7 +626,7 @@ impl<E: ProtocolExt> Shard<E> {
 
     /// Panics if an invariant does not hold.
     pub fn check(&self) {
-        self.replicas.values().for_each(GroupReplica::check);
+        self.replicas.values().for_each(|replica| replica.check());
     }
 
     fn step(&mut self, now: Instant, group: GroupId, input: Input<Message>) {

@@ -256,6 +256,15 @@ impl<'a> Part<'a> {
     }
 }
 
+/// Whether a batch has only messages that pipelines send while none of them waits for a lock.
+pub fn has_only_pipelines(batch: &[u8]) -> bool {
+    Frames::new(batch).filter_map(|frame| Message::decode(&frame)).all(|message| match message.verb {
+        Verb::Enqueue => Part::decode(message.body).is_some_and(|part| part.kind == PartKind::Pipeline),
+        Verb::Commit => !message.extra.is_empty(),
+        verb => matches!(verb, Verb::Order | Verb::Forget),
+    })
+}
+
 /// Reads [`Part::groups`].
 pub fn decode_groups(bytes: &[u8]) -> Vec<GroupId> {
     bytes.as_chunks().0.iter().map(|id| GroupId(u32::from_le_bytes(*id))).collect()

@@ -224,8 +224,8 @@ impl ReplicaAgent {
                     self.progress.entry(group.id).and_modify(|it| it.tuning.clone_from(&group.tuning));
                 }
                 Some(replica) => {
-                    self.progress
-                        .insert(group.id, Progress::of(group, &hosting.directory, replica.engine.last()));
+                    let progress = Progress::of(group, &hosting.directory, replica.engine.last());
+                    self.progress.insert(group.id, Box::new(progress));
                     self.applying.insert(group.id);
                 }
                 None => drop(hosting.starting.insert(group.id)),
@@ -251,7 +251,7 @@ impl ReplicaAgent {
         if hosting.starting.remove(&id) {
             let (newest, group) = (&hosting.groups.all[&id], hosting.groups.all[&id].earliest());
             let core = hosting.replicas.start(group, now);
-            self.progress.insert(id, Progress::of(group, &hosting.directory, core.last()));
+            self.progress.insert(id, Box::new(Progress::of(group, &hosting.directory, core.last())));
             self.shard.add_with(id, core, group.class.members, group.admitted_memory_max());
             self.shard.set_hosts(id, &group.placement);
             self.shard.set_era(id, group.class.era.number, EraState::default());

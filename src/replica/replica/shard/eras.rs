@@ -204,7 +204,7 @@ impl<E: ProtocolExt> Shard<E> {
         // its records.
         self.log(records.into_iter().chain([Record::Drop { group: self.log_id(group) }]));
         self.add_with(group, engine, members, memory_max);
-        self.replicas.get_mut(&group).expect("it was just added").take_requests_of(old);
+        self.replicas.get_mut(&group).expect("it was just added").take_requests_of(*old);
     }
 
     /// Records that a member has entered this core's era. The member may have dropped earlier messages, so

@@ -91,11 +91,11 @@ impl<E: ProtocolExt> Shard<E> {
                 sequence: batch.sequence,
             });
         }
-        if self.connected.is_some() && self.replicas.get(&group).is_some_and(GroupReplica::needs_wake) {
+        if self.connected.is_some() && self.replica(group).is_some_and(GroupReplica::needs_wake) {
             self.step(now, group, Input::Wake);
         }
         let is_backup = |replica: &GroupReplica<E>| replica.rebroadcasts() && !replica.engine.is_leader();
-        if self.replicas.get(&group).is_some_and(is_backup) {
+        if self.replica(group).is_some_and(is_backup) {
             return self.step(now, group, Input::Request { from, batch });
         }
         if batch.origin.node == from {

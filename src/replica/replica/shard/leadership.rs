@@ -1,6 +1,6 @@
 //! Moves leadership off this node: for a drain, a removal, or an operator's transfer.
 
-use super::{GroupReplica, Shard};
+use super::Shard;
 use quorate_consensus::{Input, ProtocolExt};
 use quorate_core::base::{GroupId, Instant, NodeId};
 use std::time::Duration;
@@ -24,7 +24,7 @@ impl<E: ProtocolExt> Shard<E> {
         if yields_again {
             self.yield_again_at = now.after(YIELD_AGAIN_AFTER);
         }
-        for GroupReplica { engine, .. } in self.replicas.values_mut() {
+        for engine in self.replicas.values_mut().map(|replica| &mut replica.engine) {
             // An ineligible leader asks each member only once, and a member may have been drained or stopping
             // at the time. Toggling eligibility makes it ask again.
             if yields_again && !engine.is_transferring() {
