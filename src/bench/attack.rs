@@ -16,7 +16,7 @@ const RECOVERED_SHARE: f64 = 0.9;
 const PAUSE: Duration = Duration::from_secs(1);
 /// The timeout for reading a node's metrics.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The window over which the rate is measured.
+/// The window over which the rate is measured, unless that is more than half of the attack.
 const WINDOW: Duration = Duration::from_secs(1);
 
 /// Returns the number of Byzantine nodes that a group of this size tolerates.
@@ -131,9 +131,10 @@ impl Attack {
         let calm_per_s = between(Duration::ZERO, self.begins);
         let middle = (self.begins + self.ends) / 2;
         let attacked_per_s = between(middle, self.ends);
-        let is_recovered = |at: &Duration| RECOVERED_SHARE * calm_per_s <= between(*at, *at + WINDOW);
+        let window = WINDOW.min(self.ends - middle).max(TICK);
+        let is_recovered = |at: &Duration| RECOVERED_SHARE * calm_per_s <= between(*at, *at + window);
         let starts = |from: Duration, to: Duration| {
-            let until = to.checked_sub(WINDOW);
+            let until = to.checked_sub(window);
             ticks.iter().map(|tick| tick.at).filter(move |at| from <= *at && until.is_some_and(|u| *at <= u))
         };
         let last = ticks.last().map_or(Duration::ZERO, |tick| tick.at + TICK);
@@ -235,6 +236,8 @@ mod tests {
         assert_eq!((endured.pause_ms, endured.back_amid_ms), (1000.0, None));
         // A window counts as recovered once its ticks of 95 outweigh those of 60.
         assert_eq!(endured.back_ms, Some(400.0));
+        let short = Attack::amid("silent", &group, Duration::from_millis(1800)).evaluate(&ticks[..18]);
+        assert_eq!((short.back_amid_ms, short.back_ms), (Some(0.0), Some(0.0)));
         assert_eq!(
             endured.row(),
             "| silent by 1 | 0 | 1,000/s | 600/s | 60 % | 1000 ms | never | 400 ms | not checked |"

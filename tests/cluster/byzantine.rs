@@ -221,6 +221,14 @@ fn a_backup_of_four_that_corrupts_collected_votes() {
     attacked.end();
 }
 
+#[test]
+fn a_backup_of_four_that_withholds_and_varies_bodies() {
+    let attacks = [Attack::WithheldBodies, Attack::VariedBodies];
+    let attacked = AttackedCluster::begin(start("bodies", 4, &[4], &attacks, 1), &[4]);
+    attacks.iter().for_each(|attack| attacked.run_attack(*attack, |_| ()));
+    attacked.end();
+}
+
 /// None of these attacks gets the primary replaced, so one cluster can run them all.
 #[test]
 fn a_node_of_four_runs_many_attacks_in_turn() {
