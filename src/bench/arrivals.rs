@@ -2,21 +2,27 @@
 //! due. A command's time is a function of its number, so a backlog needs no queue.
 
 use quorate_core::base::Prng;
+use quorate_runtime::config::units::show_duration;
+use std::fmt;
 use std::time::Duration;
 
 const NANOS_PER_S: u64 = 1_000_000_000;
 /// Poisson gaps repeat after this many commands.
 const CYCLE: u64 = 1 << 18;
-/// Each second begins with a burst of this length.
-const BURST: Duration = Duration::from_millis(200);
-/// The load during a burst and between bursts, as multiples of the mean: 0.2 * 3 + 0.8 / 2 = 1.
-const BURST_FACTOR: u64 = 3;
-const QUIET_DIVISOR: u64 = 2;
+const BURST_FACTOR_MAX: f64 = 1000.0;
+const BURST_PERIOD_MAX: Duration = Duration::from_secs(3600);
+
+/// A higher load at the start of each period. The load between bursts is so low that the mean is kept.
+#[derive(Clone, Copy, PartialEq, Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Bursts {
+    /// The load during a burst, as a multiple of the mean.
+    pub factor: f64,
+    pub length: Duration,
+    pub every: Duration,
+}
 
 /// How commands are spread over time.
-#[derive(
-    Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum, serde::Serialize, serde::Deserialize,
-)]
+#[derive(Clone, Copy, PartialEq, Debug, Default, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
 pub(super) enum Arrivals {
     /// At equal intervals
     #[default]
@@ -25,29 +31,86 @@ pub(super) enum Arrivals {
     Poisson,
     /// Three times the mean load for 200 ms of each second, and half of it otherwise
     Bursty,
+    /// The bursts of a workload file.
+    #[value(skip)]
+    InBursts(Bursts),
+}
+
+impl Bursts {
+    const USUAL: Bursts =
+        Bursts { factor: 3.0, length: Duration::from_millis(200), every: Duration::from_secs(1) };
+
+    pub fn check(self) -> Result<(), String> {
+        let Bursts { factor, length, every } = self;
+        if !(1.0 < factor && factor <= BURST_FACTOR_MAX) {
+            Err(format!(
+                "the factor of the bursts is {factor}; write a number above 1, up to {BURST_FACTOR_MAX}"
+            ))
+        } else if length < Duration::from_millis(1) || BURST_PERIOD_MAX < every.max(length) {
+            Err(format!("the times of the bursts must be from 1ms to {}", show_duration(BURST_PERIOD_MAX)))
+        } else if every < length.mul_f64(factor) {
+            let least = show_duration(length.mul_f64(factor));
+            Err(format!("the bursts alone would exceed the mean load; make `every` at least {least}"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The load between bursts, as a multiple of the mean.
+    fn quiet_factor(self) -> f64 {
+        let quiet = self.every.saturating_sub(self.length);
+        self.every.saturating_sub(self.length.mul_f64(self.factor)).div_duration_f64(quiet)
+    }
+
+    /// Compresses the first part of each period into the burst, and stretches the rest.
+    fn warp(self, nanos: u64) -> u64 {
+        let [length, every] = [self.length, self.every].map(|time| time.as_nanos() as u64);
+        let (within, compressed) = (nanos % every, self.length.mul_f64(self.factor).as_nanos() as u64);
+        let moved = match within.checked_sub(compressed) {
+            None => length.min((within as f64 / self.factor) as u64),
+            Some(rest) => length + (rest as f64 / self.quiet_factor()) as u64,
+        };
+        nanos - within + moved.min(every)
+    }
 }
 
 impl Arrivals {
-    pub fn name(self) -> &'static str {
+    pub fn bursts(self) -> Option<Bursts> {
         match self {
-            Arrivals::Even => "even",
-            Arrivals::Poisson => "Poisson",
-            Arrivals::Bursty => "bursty",
+            Arrivals::Even | Arrivals::Poisson => None,
+            Arrivals::Bursty => Some(Bursts::USUAL),
+            Arrivals::InBursts(bursts) => Some(bursts),
         }
     }
 
     /// Whether a burst is in progress at the time `elapsed` after the start of the load.
     pub fn is_burst(self, elapsed: Duration) -> bool {
-        self == Arrivals::Bursty && elapsed.subsec_nanos() < BURST.subsec_nanos()
+        self.bursts().is_some_and(|it| elapsed.as_nanos() % it.every.as_nanos() < it.length.as_nanos())
     }
 
     /// How many commands a connection of a closed loop keeps in flight. The mean over time and connections is `in_flight`.
     pub fn window(self, in_flight: usize, connection: usize, is_burst: bool) -> usize {
-        let divisor = QUIET_DIVISOR as usize;
-        match self {
-            Arrivals::Bursty if is_burst => in_flight * BURST_FACTOR as usize,
-            Arrivals::Bursty => (in_flight + divisor - 1 - connection % divisor) / divisor,
-            Arrivals::Even | Arrivals::Poisson => in_flight,
+        let Some(bursts) = self.bursts() else { return in_flight };
+        let mean = in_flight as f64 * if is_burst { bursts.factor } else { bursts.quiet_factor() };
+        let of_first = |connections: usize| (mean * connections as f64).ceil() as usize;
+        of_first(connection + 1) - of_first(connection)
+    }
+}
+
+impl fmt::Display for Arrivals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Arrivals::Even => f.write_str("even arrivals"),
+            Arrivals::Poisson => f.write_str("Poisson arrivals"),
+            Arrivals::Bursty => f.write_str("bursty arrivals"),
+            Arrivals::InBursts(Bursts { factor, length, every }) => {
+                write!(
+                    f,
+                    "{factor} times the load for {} of every {}",
+                    show_duration(length),
+                    show_duration(every)
+                )
+            }
         }
     }
 }
@@ -55,14 +118,14 @@ impl Arrivals {
 /// The due times of one open loop, counted from its start.
 pub(super) struct Timetable {
     rate: u64,
-    is_bursty: bool,
+    bursts: Option<Bursts>,
     /// The nanoseconds from the start of a cycle to each of its commands; empty for even arrivals.
     offsets: Vec<u64>,
 }
 
 impl Timetable {
     pub fn new(arrivals: Arrivals, rate: u64, seed: u64) -> Timetable {
-        let mut timetable = Timetable { rate, is_bursty: arrivals == Arrivals::Bursty, offsets: Vec::new() };
+        let mut timetable = Timetable { rate, bursts: arrivals.bursts(), offsets: Vec::new() };
         if arrivals != Arrivals::Even {
             // A stream of its own, so that the gaps do not correlate with the keys.
             let (mut random, mut sum) = (Prng::from_seed(!seed), 0.0);
@@ -85,7 +148,7 @@ impl Timetable {
         }
         let place = number % CYCLE;
         let nanos = self.even(number - place) + self.offsets[place as usize];
-        Duration::from_nanos(if self.is_bursty { in_bursts(nanos) } else { nanos })
+        Duration::from_nanos(self.bursts.map_or(nanos, |bursts| bursts.warp(nanos)))
     }
 
     /// How many commands are due before `elapsed`, given that at least `known` are.
@@ -105,16 +168,6 @@ impl Timetable {
     fn even(&self, number: u64) -> u64 {
         (u128::from(number) * u128::from(NANOS_PER_S) / u128::from(self.rate)) as u64
     }
-}
-
-/// Compresses the first part of each second into the burst, and stretches the rest.
-fn in_bursts(nanos: u64) -> u64 {
-    let (within, burst) = (nanos % NANOS_PER_S, u64::from(BURST.subsec_nanos()));
-    let moved = match within.checked_sub(burst * BURST_FACTOR) {
-        None => within / BURST_FACTOR,
-        Some(rest) => burst + rest * QUIET_DIVISOR,
-    };
-    nanos - within + moved
 }
 
 /// A uniform number from 0 to below 1.
@@ -156,6 +209,10 @@ mod tests {
 
     #[test]
     fn bursts_keep_the_mean_load() {
+        let rare = Bursts { factor: 4.0, length: Duration::from_millis(500), every: Duration::from_secs(2) };
+        let thousands =
+            counts(Arrivals::InBursts(rare), 500, 8).into_iter().map(|count| (count / 1e3).round());
+        assert_eq!(Vec::from_iter(thousands), [20.0, 0.0, 0.0, 0.0, 20.0, 0.0, 0.0, 0.0]);
         for (step, count) in counts(Arrivals::Bursty, 200, 20).into_iter().enumerate() {
             let expected = if step.is_multiple_of(5) { 6000.0 } else { 1000.0 };
             assert!((count / expected - 1.0).abs() < 0.12, "{step}: {count}");

@@ -9,10 +9,10 @@ use super::arrivals::Arrivals;
 use super::check::CASES;
 use super::error::LoadError;
 use super::generator::{Observer, Phase};
-use super::ladder::Announce;
+use super::ladder::{Announce, CONFIRMATION_STEPS_MAX};
 use super::limit::node::{self, NodeOptions};
 use super::objective::Objective;
-use super::plan::{Distribution, Plan, Preload};
+use super::plan::{DURATION_MAX, Distribution, Plan, Preload};
 use super::proxy::{Shape, profile};
 use super::report::SloReport;
 use super::run::{self, AsNative, Options, Outcome, Target};
@@ -23,6 +23,8 @@ use super::{etcd, saved};
 use crate::history::HistoryRecorder;
 use crate::run::faults::Faults;
 use crate::units::grouped;
+use crate::workload::choice::{Choice, operation_names};
+use crate::workload::keys::{YCSB_SKEW, parse_skew};
 use crate::workload::mix::Mix;
 use crate::workload::script::Script;
 use clap::Args;
@@ -111,13 +113,16 @@ pub struct BenchArgs {
     #[arg(long, value_enum, value_name = "HOW")]
     arrivals: Option<Arrivals>,
     /// ycsb-a, -b, -c, -d or -f; context; agent-memory (JSON and scripts); archive (ten times the cache); memories (seven kinds of search); vector-search (with its recall); or a TOML file. In place of --reads
-    #[arg(long, value_parser = parse_workload, value_name = "NAME|FILE", conflicts_with = "reads")]
-    workload: Option<Chosen>,
-    /// Raise the rate until --slo is missed, and report the highest rate that meets it
+    #[arg(long, value_parser = Choice::parse, value_name = "NAME|FILE", conflicts_with = "reads")]
+    workload: Option<Choice>,
+    /// Search for the highest rate that meets --slo, and confirm it in a long run
     #[arg(long, conflicts_with_all = ["rate", "verify", "attack", "kill_leader_at", "schedule", "delay_leader"])]
     ladder: bool,
-    /// Latency objective, such as p50=2ms,p99=20ms; a miss exits with 7 [default with --ladder: p999=100ms]
-    #[arg(long, value_name = "PERCENTILE=TIME,...", value_parser = Objective::parse, conflicts_with = "attack")]
+    /// Length of the run that confirms a ladder's rate [default: ten steps, or forty if no node takes a snapshot in ten]
+    #[arg(long, requires = "ladder", value_parser = units::duration_or_seconds, value_name = "TIME")]
+    confirm: Option<Duration>,
+    /// Latency objective, such as p99=20ms or p999=50ms,search:p99=10ms; a miss exits with 7 [default with --ladder: p999=100ms]
+    #[arg(long, value_name = "[OPERATION:]PERCENTILE=TIME,...", value_parser = Objective::parse, conflicts_with = "attack")]
     slo: Option<Objective>,
     /// Test local clusters against the literature's figures, all or those named; a miss exits with 7
     #[arg(long, value_name = "NAME,...", num_args = 0..=1, value_delimiter = ',', conflicts_with_all = FIXED_BY_CHECK)]
@@ -129,15 +134,18 @@ pub struct BenchArgs {
     /// Commands in flight per connection
     #[arg(long, short = 'P', default_value_t = 16)]
     pub in_flight: usize,
-    /// Size of a value, like 256 or 1KiB; 4KiB by default for archive
-    #[arg(long, short = 'd', default_value_t = 256, default_value_if("workload", "archive", "4KiB"), value_parser = |text: &str| units::size(text).map(|bytes| bytes as usize))]
-    pub value_bytes: usize,
-    /// Number of distinct keys; 10000 by default for vector-search
-    #[arg(long, default_value_t = 100_000, value_parser = units::integer, default_value_if("workload", "vector-search", "10000"))]
-    pub keys: u64,
-    /// How keys are chosen
-    #[arg(long, value_enum, default_value_t = Distribution::Uniform)]
-    pub distribution: Distribution,
+    /// Size of a value, like 256 or 1KiB [default: the workload's, or 256]
+    #[arg(long, short = 'd', value_parser = |text: &str| units::size(text).map(|bytes| bytes as usize))]
+    value_bytes: Option<usize>,
+    /// Number of distinct keys [default: the workload's, or 100000]
+    #[arg(long, value_parser = units::integer)]
+    keys: Option<u64>,
+    /// How keys are chosen [default: the workload's, or uniform]
+    #[arg(long, value_enum)]
+    distribution: Option<Distribution>,
+    /// Choose keys by a Zipf distribution with this exponent; 0 is uniform, and YCSB uses 0.99
+    #[arg(long, value_name = "EXPONENT", value_parser = parse_skew, conflicts_with = "distribution")]
+    skew: Option<f64>,
     /// Percentage of commands that are reads
     #[arg(long, default_value_t = 0, value_name = "PERCENT", value_parser = units::percent)]
     pub reads: u8,
@@ -236,17 +244,6 @@ pub fn default_class_protocols() -> PossibleValuesParser {
     )
 }
 
-/// The value of `--workload`: a built-in mix of commands, or a scripted workload.
-#[derive(Clone, Debug)]
-enum Chosen {
-    Mix(Mix),
-    Script(Script),
-}
-
-fn parse_workload(text: &str) -> Result<Chosen, String> {
-    clap::ValueEnum::from_str(text, true).map(Chosen::Mix).or_else(|_| Script::find(text).map(Chosen::Script))
-}
-
 fn parse_flush_delay(text: &str) -> Result<Duration, String> {
     let max = Duration::from_millis(FLUSH_DELAY_MS_MAX);
     let delay = units::parse_duration(text).filter(|delay| *delay <= max);
@@ -291,8 +288,11 @@ impl BenchArgs {
         if self.no_batching {
             set.extend(["client.batch_bytes_max=0".into(), "raft.max_log_entries_per_append=1".into()]);
         }
-        if matches!(&self.workload, Some(Chosen::Script(script)) if script.name == "archive") {
-            set.push(format!("store.cache_bytes={}", self.keys.saturating_mul(self.value_bytes as u64) / 10));
+        if self.script().is_some_and(|script| script.name == "archive") {
+            set.push(format!(
+                "store.cache_bytes={}",
+                self.keys().saturating_mul(self.value_bytes() as u64) / 10
+            ));
         }
         set.extend_from_slice(&self.set);
         if self.protocol() != "raft" {
@@ -310,11 +310,58 @@ impl BenchArgs {
         self.native || !self.attack.is_empty()
     }
     fn mix(&self) -> Option<Mix> {
-        if let Some(Chosen::Mix(mix)) = self.workload { Some(mix) } else { None }
+        self.workload.as_ref()?.mix
     }
 
     fn script(&self) -> Option<&Script> {
-        if let Some(Chosen::Script(script)) = &self.workload { Some(script) } else { None }
+        self.workload.as_ref()?.script.as_ref()
+    }
+
+    fn keys(&self) -> u64 {
+        self.keys.or_else(|| self.workload.as_ref()?.keys()).unwrap_or(100_000)
+    }
+
+    fn value_bytes(&self) -> usize {
+        self.value_bytes.or_else(|| self.workload.as_ref()?.value_bytes()).unwrap_or(256)
+    }
+
+    fn skew(&self) -> f64 {
+        let named = self.distribution.map(|it| if it == Distribution::Zipf { YCSB_SKEW } else { 0.0 });
+        self.skew.or(named).or_else(|| self.script()?.skew).unwrap_or(0.0)
+    }
+
+    fn arrivals(&self) -> Arrivals {
+        let usual = if self.mix() == Some(Mix::Context) { Arrivals::Bursty } else { Arrivals::Even };
+        self.arrivals.or_else(|| self.script()?.bursts.map(Arrivals::InBursts)).unwrap_or(usual)
+    }
+
+    /// Rounds a time up to whole periods of the workload's bursts, because only those have the mean rate.
+    fn whole_periods(&self, time: Duration) -> Duration {
+        let Arrivals::InBursts(bursts) = self.arrivals() else { return time };
+        bursts
+            .every
+            .saturating_mul(time.as_nanos().div_ceil(bursts.every.as_nanos()).try_into().unwrap_or(u32::MAX))
+    }
+
+    /// Checks what the other flags say about the workload.
+    fn check_workload(&self) -> Result<(), String> {
+        let names = operation_names(self.script());
+        if let Some(unknown) = self.slo.iter().flat_map(Objective::operations).find(|it| !names.contains(it))
+        {
+            return Err(format!(
+                "--slo names the operation {unknown:?}, which is unknown; use {}",
+                names.join(", ")
+            ));
+        }
+        let step = self.whole_periods(self.duration);
+        let longest = self.confirm.unwrap_or(step.saturating_mul(CONFIRMATION_STEPS_MAX));
+        if self.ladder && (longest < self.duration || DURATION_MAX < self.whole_periods(longest)) {
+            let [longest, step] = [longest, step].map(units::show_duration);
+            return Err(format!(
+                "a confirmation would take {longest}; give --confirm from one step, {step}, to a day"
+            ));
+        }
+        self.workload.iter().filter(|_| self.value_bytes.is_some()).try_for_each(Choice::check_value_bytes)
     }
 
     /// Refuses flags that would have no effect.
@@ -332,8 +379,8 @@ impl BenchArgs {
             Err("--fault and --delay-leader do not apply to --regions; use --kill-leader-at".into())
         } else if self.protocol_kind().capabilities().is_eventual() {
             Err("--protocol cannot be eventual, which only a class of its own can have; load such a class with --config FILE --prefix PREFIX".into())
-        } else if self.mix().is_some() && self.distribution != Distribution::Uniform {
-            Err("this --workload chooses its keys itself; omit --distribution".into())
+        } else if self.mix().is_some() && self.skew() != 0.0 {
+            Err("this --workload chooses its keys itself; omit --distribution and --skew".into())
         } else if delays_syncs && self.durability == "none" {
             Err("a slow disk has no effect with --durability none; omit that".into())
         } else {
@@ -341,7 +388,7 @@ impl BenchArgs {
         }
     }
     fn check(&self) -> Result<(), LoadError> {
-        self.check_effects().map_err(LoadError::Usage)?;
+        self.check_effects().and_then(|()| self.check_workload()).map_err(LoadError::Usage)?;
         let is_byzantine =
             ProtocolKind::named(self.protocol()).is_some_and(|kind| kind.capabilities().is_byzantine());
         if self.needs_byzantine() && !is_byzantine {
@@ -377,7 +424,6 @@ impl BenchArgs {
     }
     /// Converts the arguments to the options of a run.
     pub(crate) fn options(&self) -> Result<Options, LoadError> {
-        let usual = if self.mix() == Some(Mix::Context) { Arrivals::Bursty } else { Arrivals::Even };
         Ok(Options {
             plan: self.plan(),
             target: self.target(),
@@ -392,7 +438,7 @@ impl BenchArgs {
             faults: self.faults,
             schedule: self.schedule.clone(),
             mix: self.mix(),
-            arrivals: self.arrivals.unwrap_or(usual),
+            arrivals: self.arrivals(),
             admins: self.admins.clone(),
             access: self.remote.access.clone(),
             script: self.script().cloned(),
@@ -431,17 +477,17 @@ impl BenchArgs {
             connections: self.connections,
             in_flight: self.in_flight,
             pipeline: self.pipeline.unwrap_or(self.in_flight),
-            value_bytes: self.value_bytes,
-            keys: self.keys,
+            value_bytes: self.value_bytes(),
+            keys: self.keys(),
             key_prefix: self.key_prefix(),
-            distribution: self.distribution,
+            skew: self.skew(),
             read_percent: self.mix().map_or(self.reads, Mix::read_percent),
             rate: match self.rate {
                 Rate::Max => None,
                 Rate::PerSecond(rate) => Some(rate),
             },
             warm_up: self.warm_up,
-            duration: self.duration,
+            duration: self.whole_periods(self.duration),
             seed: self.seed,
             password: self.password.clone(),
             etcd: is_etcd,
@@ -458,7 +504,7 @@ impl BenchArgs {
             // Keys left by other workloads have other types, and vectors left by other sizes would distort
             // the recall.
             Some(script) => {
-                format!("{}{}-{}:", namespace.unwrap_or(KEY_PREFIX.into()), script.name, self.keys)
+                format!("{}{}-{}:", namespace.unwrap_or(KEY_PREFIX.into()), script.name, self.keys())
             }
             None if self.verify && !self.endpoints.is_empty() => {
                 format!("{}verify:{:016x}:", namespace.unwrap_or_default(), SystemEntropy.seed())
@@ -495,10 +541,14 @@ pub fn run(
 ) -> Result<Outcome, LoadError> {
     args.check()?;
     let mut progress = Progress::new(&args.turn);
-    let mut outcome = run::run(&args.options()?, &mut progress, history, as_native)?;
+    let options = args.options()?;
+    let mut outcome = run::run(&options, &mut progress, history, as_native)?;
     if let Some(objective) = &args.slo {
-        let missed =
-            objective.missed(&outcome.report, args.duration.as_secs_f64(), outcome.measured.succeeded);
+        let missed = objective.missed(
+            &outcome.report,
+            options.plan.duration.as_secs_f64(),
+            outcome.measured.succeeded,
+        );
         outcome.report.slo = Some(SloReport { objective: objective.to_string(), missed });
     }
     Ok(outcome)
@@ -702,6 +752,9 @@ mod tests {
             ("--fault kill:6@1s", "ids are 1 to 5"),
             ("--workload context --keys 20 --groups 2", "needs 32"),
             ("--workload context --verify", "bulk operations"),
+            ("--workload memories --slo near:p99=1s", "use nearest, nearest-by-tag"),
+            ("--workload ycsb-a --skew 2", "omit --distribution and --skew"),
+            ("--ladder --confirm 1s", "from one step, 3s"),
             ("--workload ycsb-a --endpoints etcd://a:1", "omit --workload"),
         ] {
             let args = parse(&format!("bench {flags}")).unwrap();

@@ -127,7 +127,7 @@ impl Session {
         errors: &mut Errors,
     ) {
         let mut failed = |why: &str, replies: &mut Replies| {
-            replies.errors += 1;
+            replies.fail(false);
             *errors.entry(why.to_string()).or_default() += 1;
         };
         match kind {
@@ -246,9 +246,9 @@ mod tests {
             for piece in stream.chunks(size) {
                 let replies = session.take(piece, &mut errors).unwrap();
                 sum.ok += replies.ok;
-                sum.errors += replies.errors;
+                sum.failures.extend(replies.failures);
             }
-            assert_eq!((sum.ok, sum.errors, errors.len()), (1, 2, 2), "in pieces of {size}");
+            assert_eq!((sum.ok, sum.failures.len(), errors.len()), (1, 2, 2), "in pieces of {size}");
             assert_eq!(session.window, WINDOW + 1000);
             let mut says = BytesMut::new();
             frame(&mut says, SETTINGS, ACK, 0, &[]);

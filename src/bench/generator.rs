@@ -550,7 +550,7 @@ impl<'a> Generator<'a> {
         self.record_history(index, now, &answers);
         match &mut self.preload {
             Some(preload) => preload.answered(index, now, &answers),
-            None => self.count_replies(index, now, replies),
+            None => self.count_replies(index, now, &replies),
         }
         self.issue(index);
         Ok(())

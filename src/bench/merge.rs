@@ -1,7 +1,7 @@
 //! `bench merge`: adds the results of load hosts that ran at the same time.
 
 use super::error::LoadError;
-use super::record::{Recorder, TICK, Tick, histogram};
+use super::record::{Operation, Recorder, TICK, Tick, histogram};
 use super::report::{CpuPerOperation, Latency, Merged, Moment, OperationReport, Report};
 use super::saved::{self, Saved};
 
@@ -32,7 +32,9 @@ fn check(runs: &[Saved], output: Option<&Path>) -> Result<(), String> {
     for run in runs {
         let (dir, real) = (run.dir.display(), run.dir.canonicalize().ok());
         let sizes = [&runs[0], run].map(|run| run.report.value_bytes);
-        if real == output.and_then(|output| output.canonicalize().ok()) {
+        if run.ladder.is_some() {
+            return Err(format!("{dir} is a ladder; merge only runs at one rate, or use --agents"));
+        } else if real == output.and_then(|output| output.canonicalize().ok()) {
             return Err(format!("--results would overwrite the input {dir}; name another directory"));
         } else if seen.contains(&real) {
             return Err(format!("{dir} is named twice; name each run once"));
@@ -52,7 +54,7 @@ fn check(runs: &[Saved], output: Option<&Path>) -> Result<(), String> {
 pub(super) fn add_latencies(runs: &[Saved]) -> Recorder {
     const FITS: &str = "`saved` has checked the bounds";
     let (mut ticks, mut seconds) = (Vec::<Tick>::new(), Vec::<Histogram<u64>>::new());
-    let mut kinds = quorate_core::base::SortedMap::<String, Option<Histogram<u64>>>::new();
+    let mut kinds = quorate_core::base::SortedMap::<String, Operation>::new();
     for run in runs {
         ticks.resize(ticks.len().max(run.report.timeline.len()), Tick::default());
         for (place, (tick, moment)) in ticks.iter_mut().zip(&run.report.timeline).enumerate() {
@@ -71,7 +73,16 @@ pub(super) fn add_latencies(runs: &[Saved]) -> Recorder {
         seconds.resize_with(seconds.len().max(run.seconds.len()), empty);
         seconds.iter_mut().zip(&run.seconds).for_each(|(sum, nanos)| sum.add(nanos).expect(FITS));
         for (kind, nanos) in &run.kinds {
-            kinds.entry(kind.clone()).or_default().get_or_insert_with(histogram).add(nanos).expect(FITS);
+            kinds
+                .entry(kind.clone())
+                .or_default()
+                .nanos
+                .get_or_insert_with(histogram)
+                .add(nanos)
+                .expect(FITS);
+        }
+        for (kind, operation) in &run.report.operations {
+            kinds.entry(kind.clone()).or_default().outcomes += operation.outcomes;
         }
     }
     Recorder::assemble(ticks, &seconds, kinds.into_iter().collect())
@@ -100,7 +111,9 @@ fn add_reports(runs: &[Saved], recorder: &Recorder) -> Report {
         nodes: first.nodes,
         durability: first.durability.clone(),
         workload: workloads.join(" + "),
+        workload_digest: first.workload_digest.clone(),
         value_bytes: first.value_bytes,
+        value_sizes_vary: first.value_sizes_vary,
         connections: sum(|report| report.connections as u64) as usize,
         in_flight: first.in_flight,
         offered_per_s: is_open_loop.then(|| sum(|report| report.offered_per_s.unwrap_or(0))),
@@ -152,6 +165,7 @@ mod tests {
         let Latency { p90, p99, .. } = report.latency_us;
         assert!((p90 - 1000.0).abs() < 2.0 && (p99 - 80_000.0).abs() < 100.0, "{p90} {p99}");
         assert_eq!((report.achieved_per_s, report.operations["read"].count), (1000.0, 3000));
+        assert_eq!(report.operations["read"].outcomes.succeeded, 3000);
         assert_eq!((report.merged, report.timeline[29].ok), (Some(Merged { runs: 2, overlap: 0.5 }), 100));
         assert!(report.to_text().contains("overstates the throughput"));
         assert_eq!(run(&[output], None, String::new()).unwrap().latency_us, report.latency_us);

@@ -6,7 +6,7 @@
 
 use super::chart::{Axis, Chart};
 use super::record::{Recorder, TICK, Tick};
-use super::report::{FaultReport, Latency, OperationReport, Report, StageReport, per_second};
+use super::report::{FaultReport, Latency, OperationReport, Outcomes, Report, StageReport, per_second};
 use crate::nodes::{Details, quantile};
 use crate::units::{duration, grouped};
 use quick_xml::escape::escape;
@@ -132,14 +132,18 @@ pub(super) fn summary(rows: &[(&str, String)]) -> String {
 }
 
 fn latency_table(report: &Report) -> String {
-    let row = |name: &str, count: Option<u64>, latency: Latency| {
-        let count = count.map_or(String::new(), |count| grouped(count as f64));
-        escape_all([name.to_string(), count].into_iter().chain(latency.cells()))
+    let row = |name: &str, outcomes: Option<Outcomes>, latency: Latency| {
+        let counts = outcomes.map(|it| [it.succeeded, it.failed()].map(|count| grouped(count as f64)));
+        escape_all([name.to_string()].into_iter().chain(counts.unwrap_or_default()).chain(latency.cells()))
     };
     let with_kinds = |name: &str, latency: Latency, kinds: &BTreeMap<String, OperationReport>| {
-        let mut rows = vec![row(name, Some(kinds.values().map(|kind| kind.count).sum()), latency)];
+        let mut all = Outcomes::default();
+        kinds.values().for_each(|kind| all += kind.outcomes);
+        let mut rows = vec![row(name, Some(all), latency)];
         let kinds = kinds.iter().filter(|_| 1 < kinds.len());
-        rows.extend(kinds.map(|(name, kind)| row(&format!("    {name}"), Some(kind.count), kind.latency_us)));
+        rows.extend(
+            kinds.map(|(name, kind)| row(&format!("    {name}"), Some(kind.outcomes), kind.latency_us)),
+        );
         rows
     };
     let mut rows = with_kinds("all operations", report.latency_us, &report.operations);
@@ -150,7 +154,7 @@ fn latency_table(report: &Report) -> String {
         report.limit_latency_at_rate_us.map(|baseline| row("bare machine, same rate", None, baseline)),
     );
     rows.extend(report.limit_latency_us.map(|baseline| row("bare machine, closed loop", None, baseline)));
-    table("Latency", "numbers", &["", "count", "p50", "p90", "p99", "p99.9", "max"], &rows)
+    table("Latency", "numbers", &["", "succeeded", "failed", "p50", "p90", "p99", "p99.9", "max"], &rows)
 }
 
 fn fault_table(report: &Report) -> String {
@@ -286,8 +290,10 @@ fn latency_over_time(report: &Report, recorder: &Recorder) -> String {
 
 fn stages_by_node(details: &Details) -> String {
     let mut rows = Vec::new();
-    for ((stage, name), node) in
-        Stage::names().enumerate().flat_map(|stage| details.nodes.iter().map(move |node| (stage, node)))
+    for ((stage, name), node) in Stage::all()
+        .map(Stage::name)
+        .enumerate()
+        .flat_map(|stage| details.nodes.iter().map(move |node| (stage, node)))
     {
         let nanos = node.stages[stage].total();
         let header = [name.into(), node.id.to_string(), grouped(nanos.len() as f64)];
@@ -308,7 +314,7 @@ fn stages_by_node(details: &Details) -> String {
 
 fn stages_over_time(report: &Report, recorder: &Recorder) -> String {
     let (mut charts, end) = (String::new(), TICK.as_secs_f64() * recorder.ticks().len() as f64);
-    for (stage, name) in Stage::names().enumerate() {
+    for (stage, name) in Stage::all().map(Stage::name).enumerate() {
         let mut lines = Vec::new();
         for (node, class) in recorder
             .details

@@ -1,10 +1,10 @@
 //! Describes a load: open or closed loop, connections and commands.
 
+use crate::workload::keys::{SKEW_MAX, YCSB_SKEW};
 use std::time::Duration;
 
 /// The distribution from which keys are drawn.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Distribution {
     /// Every key is equally likely
     Uniform,
@@ -36,8 +36,8 @@ pub(crate) struct Plan {
     pub keys: u64,
     /// The prefix of every key. The rest is the key's number.
     pub key_prefix: String,
-    /// The distribution from which keys are drawn.
-    pub distribution: Distribution,
+    /// The exponent of the keys' Zipf distribution; 0 for uniform keys.
+    pub skew: f64,
     /// The percentage of `GET`s. The other commands are `SET`s.
     pub read_percent: u8,
     /// Commands per second in an open loop, where latency counts from each command's due time. `None` means a
@@ -62,6 +62,8 @@ pub(crate) struct Plan {
 pub const CONNECTIONS_MAX: usize = 65_536;
 /// The maximum number of commands in flight per connection.
 pub const IN_FLIGHT_MAX: usize = 65_536;
+/// The longest measured time.
+pub const DURATION_MAX: Duration = Duration::from_hours(24);
 /// The maximum size of a value in bytes.
 pub const VALUE_BYTES_MAX: usize = 64 << 20;
 
@@ -76,14 +78,17 @@ impl Plan {
             ("keys", self.keys, 1, 1_000_000_000_000),
             ("reads", u64::from(self.read_percent), 0, 100),
             ("rate", self.rate.unwrap_or(1), 1, 1_000_000_000),
-            ("duration in ms", self.duration.as_millis() as u64, 1, 86_400_000),
+            ("duration in ms", self.duration.as_millis() as u64, 1, DURATION_MAX.as_millis() as u64),
         ];
         for (name, value, least, most) in limits {
             if !(least..=most).contains(&value) {
                 return Err(format!("{name} is {value}; it must be between {least} and {most}"));
             }
         }
-        Ok(())
+        match (0.0..=SKEW_MAX).contains(&self.skew) {
+            true => Ok(()),
+            false => Err(format!("skew is {}; it must be between 0 and {SKEW_MAX}", self.skew)),
+        }
     }
 
     /// Returns a short description of the workload, for reports.
@@ -93,8 +98,15 @@ impl Plan {
             100 => "read".to_string(),
             reads => format!("{reads}% read"),
         };
-        let keys = if self.distribution == Distribution::Zipf { "zipf" } else { "uniform" };
-        format!("{mix}, {} {keys} keys, {}", self.keys, self.pace())
+        format!("{mix}, {} {} keys, {}", self.keys, self.distribution(), self.pace())
+    }
+
+    pub(super) fn distribution(&self) -> String {
+        match self.skew {
+            0.0 => "uniform".into(),
+            YCSB_SKEW => "zipf".into(),
+            skew => format!("zipf({skew})"),
+        }
     }
 
     pub(super) fn pace(&self) -> String {

@@ -3,6 +3,7 @@
 //!
 //! It can also record *pauses*: periods in which no command succeeded.
 
+use crate::report::{Latency, Outcomes};
 use crate::workload::mix::Kind;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::V2DeflateSerializer;
@@ -40,6 +41,14 @@ pub(crate) struct Tick {
     pub max: u64,
 }
 
+/// The measurements of one kind of operation.
+#[derive(Default)]
+pub(super) struct Operation {
+    /// `None` until the first latency, because a histogram is large.
+    pub nanos: Option<Histogram<u64>>,
+    pub outcomes: Outcomes,
+}
+
 /// Records latencies, in total and along a timeline.
 pub struct Recorder {
     /// The latencies of the current tick.
@@ -54,8 +63,8 @@ pub struct Recorder {
     ok: u64,
     /// The commands that failed in the current tick.
     bad: u64,
-    /// The latencies of each kind of operation that has occurred, by `Kind`.
-    kinds: Vec<(String, Option<Histogram<u64>>)>,
+    /// Each kind of operation with its name, by `Kind`.
+    kinds: Vec<(String, Operation)>,
     /// Measurements other than the latencies.
     pub(super) details: crate::nodes::Details,
     /// When a command last succeeded; `None` unless pauses are recorded.
@@ -77,7 +86,7 @@ impl Default for Recorder {
             intervals: Vec::new(),
             ok: 0,
             bad: 0,
-            kinds: Kind::NAMES.map(|name| (name.into(), None)).into(),
+            kinds: Kind::NAMES.map(|name| (name.into(), Operation::default())).into(),
             details: Default::default(),
             last_success: None,
             pauses: Vec::new(),
@@ -94,17 +103,28 @@ impl Recorder {
     /// Like `latency`, for operations of a known kind.
     pub(super) fn latency_of(&mut self, kind: Kind, nanos: u64, count: u64) {
         self.latency(nanos, count);
-        self.kinds[kind.index()].1.get_or_insert_with(histogram).saturating_record_n(nanos.max(1), count);
+        let latencies = self.kinds[kind.index()].1.nanos.get_or_insert_with(histogram);
+        latencies.saturating_record_n(nanos.max(1), count);
+    }
+
+    /// Counts how some operations of one kind have ended.
+    pub(super) fn count(&mut self, kind: Kind, outcomes: Outcomes) {
+        self.kinds[kind.index()].1.outcomes += outcomes;
+    }
+
+    /// Each kind of operation that has occurred.
+    pub(super) fn operations(&self) -> impl Iterator<Item = &(String, Operation)> {
+        self.kinds.iter().filter(|(_, it)| it.nanos.is_some() || it.outcomes != Outcomes::default())
     }
 
     /// The latencies of each kind that has occurred.
     pub(super) fn kinds(&self) -> impl Iterator<Item = (&str, &Histogram<u64>)> {
-        self.kinds.iter().filter_map(|(name, nanos)| Some((name.as_str(), nanos.as_ref()?)))
+        self.kinds.iter().filter_map(|(name, it)| Some((name.as_str(), it.nanos.as_ref()?)))
     }
 
     /// Replaces the built-in kinds of operation with these names.
     pub(super) fn name_kinds(&mut self, names: impl Iterator<Item = String>) {
-        self.kinds = names.map(|name| (name, None)).collect();
+        self.kinds = names.map(|name| (name, Operation::default())).collect();
     }
 
     /// Enables the recording of pauses.
@@ -129,7 +149,7 @@ impl Recorder {
     pub(super) fn assemble(
         ticks: Vec<Tick>,
         intervals: &[Histogram<u64>],
-        kinds: Vec<(String, Option<Histogram<u64>>)>,
+        kinds: Vec<(String, Operation)>,
     ) -> Recorder {
         let mut recorder = Recorder { ticks, kinds, ..Recorder::default() };
         for interval in intervals {
@@ -185,6 +205,18 @@ impl Recorder {
     /// Returns the histogram of all recorded latencies.
     pub(crate) fn total(&self) -> &Histogram<u64> {
         &self.total
+    }
+
+    /// The latencies of at most `count` consecutive parts of the run, each of whole seconds.
+    pub(super) fn parts(&self, count: usize) -> impl Iterator<Item = Latency> {
+        // Late replies may have added an interval after the measured time.
+        let seconds = (self.ticks.len() / TICKS_AN_INTERVAL).max(1);
+        let count = count.min(seconds);
+        let mut parts = vec![histogram(); count];
+        for (second, (_, nanos)) in self.intervals.iter().enumerate() {
+            parts[second.min(seconds - 1) * count / seconds].add(nanos).expect("equal bounds");
+        }
+        parts.into_iter().filter(|nanos| !nanos.is_empty()).map(|nanos| Latency::of(&nanos))
     }
 
     /// Returns the timeline, oldest point first.
@@ -287,6 +319,12 @@ mod tests {
             recorder.total().max().abs_diff(90_000_000_000) < 90_000_000,
             "a long stall is not cut short"
         );
+    }
+
+    #[test]
+    fn the_last_part_of_a_run_has_the_late_replies() {
+        let highest = Vec::from_iter(recorded().parts(10).map(|part| (part.max / 1e3).round()));
+        assert!(highest.len() == 2 && highest[0] == 10.0 && 89_000.0 < highest[1], "{highest:?}");
     }
 
     #[test]

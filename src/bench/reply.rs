@@ -9,21 +9,33 @@ const LINE_MAX: usize = 64 * 1024;
 /// The maximum number of distinct error texts that are kept.
 const TEXTS_MAX: usize = 8;
 
-/// The counts of the replies that some input completed.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+/// The replies that some input completed.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Replies {
-    /// Successful replies.
+    /// The number of successful replies.
     pub ok: usize,
-    /// Errors that mean that the command had no effect.
-    pub errors: usize,
-    /// Errors that mean that the outcome is unknown.
-    pub indeterminate: usize,
+    /// The errors, in their order.
+    pub failures: Vec<Failure>,
+}
+
+/// An error among [`Replies`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Failure {
+    /// The number of replies before it.
+    pub position: usize,
+    /// Whether the command's outcome is unknown. Otherwise it had no effect.
+    pub is_unknown: bool,
 }
 
 impl Replies {
     /// Returns the number of replies of all kinds.
     pub fn total(&self) -> usize {
-        self.ok + self.errors + self.indeterminate
+        self.ok + self.failures.len()
+    }
+
+    /// Adds an error.
+    pub fn fail(&mut self, is_unknown: bool) {
+        self.failures.push(Failure { position: self.total(), is_unknown });
     }
 }
 
@@ -88,8 +100,7 @@ impl ReplyReader {
         (std::mem::take(&mut self.hits), std::mem::take(&mut self.misses))
     }
 
-    /// Parses received bytes, and counts the replies that they complete. Counts are enough, because a rare
-    /// error need not be matched to its command.
+    /// Parses received bytes, and returns the replies that they complete.
     pub fn take(&mut self, mut bytes: &[u8], errors: &mut Errors) -> Result<Replies, NotResp> {
         let mut replies = Replies::default();
         while !bytes.is_empty() {
@@ -168,11 +179,7 @@ impl ReplyReader {
         }
         self.elements = 0;
         let unknown = text.starts_with("INDETERMINATE");
-        if unknown {
-            replies.indeterminate += 1
-        } else {
-            replies.errors += 1
-        }
+        replies.fail(unknown);
         if let Some(kept) = &mut self.kept {
             kept.push(if unknown { Answer::Unknown } else { Answer::Refused });
         }
@@ -209,14 +216,13 @@ mod tests {
     fn replies_are_counted_however_they_are_cut() {
         for size in 1..STREAM.len() {
             let (mut reader, mut errors) = (ReplyReader::default(), Errors::new());
-            let mut sum = Replies::default();
+            let (mut total, mut failures) = (0, Vec::new());
             for piece in STREAM.chunks(size) {
                 let replies = reader.take(piece, &mut errors).unwrap();
-                sum.ok += replies.ok;
-                sum.errors += replies.errors;
-                sum.indeterminate += replies.indeterminate;
+                failures.extend(replies.failures.iter().map(|it| (total + it.position, it.is_unknown)));
+                total += replies.total();
             }
-            assert_eq!(sum, Replies { ok: 10, errors: 1, indeterminate: 1 }, "in pieces of {size}");
+            assert_eq!((total, failures), (12, vec![(6, false), (7, true)]), "in pieces of {size}");
             assert_eq!(
                 errors.into_iter().collect::<Vec<_>>(),
                 [("ERR no".into(), 1), ("INDETERMINATE gone".into(), 1)]

@@ -5,7 +5,7 @@
 //! bursts.
 
 use super::machine::Host;
-use super::record::{Recorder, Tick};
+use super::record::{Operation, Recorder, Tick};
 use crate::host_stalls::HostStalls;
 use crate::units::{duration, grouped, percent_change};
 use hdrhistogram::Histogram;
@@ -37,8 +37,14 @@ pub struct Report {
     /// The fault that lasted for the whole run, if there was one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
+    /// A digest of the workload's file, without its comments and layout.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workload_digest: Option<String>,
     /// The size of a value, in bytes.
     pub value_bytes: usize,
+    /// Whether values differ in size, so that `value_bytes` is their mean.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub value_sizes_vary: bool,
     /// The number of client connections.
     pub connections: usize,
     /// The commands in flight per connection.
@@ -135,6 +141,47 @@ pub struct OperationReport {
     pub count: u64,
     /// Their latencies.
     pub latency_us: Latency,
+    /// How they have ended.
+    #[serde(flatten)]
+    pub outcomes: Outcomes,
+}
+
+/// How many operations have ended in each way.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq, Eq)]
+#[serde(default)]
+pub struct Outcomes {
+    /// Without an error.
+    pub succeeded: u64,
+    /// With an error, and without an effect.
+    pub errors: u64,
+    /// With an unknown outcome.
+    pub indeterminate: u64,
+}
+
+impl Outcomes {
+    /// Fast errors are not in the latencies, so at most one command in this many may fail.
+    const FAILURES_ONE_IN: u64 = 1000;
+
+    pub(super) fn failed(self) -> u64 {
+        self.errors.saturating_add(self.indeterminate)
+    }
+    pub(super) fn total(self) -> u64 {
+        self.succeeded.saturating_add(self.failed())
+    }
+    pub(super) fn has_too_many_failures(self) -> bool {
+        self.total() < self.failed().saturating_mul(Outcomes::FAILURES_ONE_IN)
+    }
+    pub(super) fn failures_text(self) -> String {
+        format!("{} of {} failed", grouped(self.failed() as f64), grouped(self.total() as f64))
+    }
+}
+
+impl std::ops::AddAssign for Outcomes {
+    fn add_assign(&mut self, more: Outcomes) {
+        self.succeeded = self.succeeded.saturating_add(more.succeeded);
+        self.errors = self.errors.saturating_add(more.errors);
+        self.indeterminate = self.indeterminate.saturating_add(more.indeterminate);
+    }
 }
 
 /// The run of a uniform twin.
@@ -186,9 +233,12 @@ pub struct Merged {
 
 impl OperationReport {
     pub(super) fn all(recorder: &Recorder) -> BTreeMap<String, OperationReport> {
-        let report =
-            |nanos: &Histogram<u64>| OperationReport { count: nanos.len(), latency_us: Latency::of(nanos) };
-        recorder.kinds().map(|(kind, nanos)| (kind.to_string(), report(nanos))).collect()
+        let report = |Operation { nanos, outcomes }: &Operation| OperationReport {
+            count: nanos.as_ref().map_or(0, Histogram::len),
+            latency_us: nanos.as_ref().map(Latency::of).unwrap_or_default(),
+            outcomes: *outcomes,
+        };
+        recorder.operations().map(|(name, operation)| (name.clone(), report(operation))).collect()
     }
 }
 
@@ -416,9 +466,10 @@ impl Report {
 
     /// The rows that describe the cluster and the load.
     pub(super) fn setup_rows(&self) -> Vec<(&'static str, String)> {
+        let mean = if self.value_sizes_vary { " on average" } else { "" };
         let mut rows = vec![
             ("protocol", format!("{}, {} nodes, durability {}", self.protocol, self.nodes, self.durability)),
-            ("workload", format!("{}, {} B values", self.workload, self.value_bytes)),
+            ("workload", format!("{}, {} B values{mean}", self.workload, self.value_bytes)),
             ("load", format!("{} connections x {} in flight", self.connections, self.in_flight)),
         ];
         if let Some(summary) = self.topology.and_then(|topology| topology.summary()) {
@@ -460,14 +511,18 @@ impl Report {
         self.twin_rows(has_details, &mut rows);
         self.cost_rows(has_details, &mut rows);
         if has_details {
-            let mean = |stage: &StageReport| format!("{} {}", stage.stage, duration(stage.mean_us));
-            let means: Vec<String> = self.stages.iter().map(mean).collect();
-            rows.extend((!means.is_empty()).then(|| ("stage means", means.join(", "))));
+            rows.extend(self.stage_row());
             rows.extend(self.faults.iter().map(|fault| ("fault", fault.to_text())));
         }
         self.fault_rows(&mut rows);
         rows.push(("machine", self.machine()));
         rows
+    }
+
+    pub(super) fn stage_row(&self) -> Option<(&'static str, String)> {
+        let mean = |stage: &StageReport| format!("{} {}", stage.stage, duration(stage.mean_us));
+        let means: Vec<String> = self.stages.iter().map(mean).collect();
+        (!means.is_empty()).then(|| ("stage means", means.join(", ")))
     }
 
     fn twin_rows(&self, has_details: bool, rows: &mut Vec<(&str, String)>) {
@@ -584,12 +639,19 @@ pub(super) fn table(rows: &[(&str, String)]) -> String {
 }
 
 /// A row for each kind of operation, if there are several.
-fn operation_rows(operations: &BTreeMap<String, OperationReport>) -> Vec<(&'static str, String)> {
-    let all: u64 = operations.values().map(|operation| operation.count).sum();
+pub(super) fn operation_rows(operations: &BTreeMap<String, OperationReport>) -> Vec<(&'static str, String)> {
+    // Merged runs of release 0.3.0 have no outcomes.
+    let count = |operation: &OperationReport| operation.outcomes.total().max(operation.count) as f64;
+    let all: f64 = operations.values().map(count).sum();
     let width = operations.keys().map(String::len).max().unwrap_or(0);
     let row = |(name, operation): (&String, &OperationReport)| {
-        let percent = operation.count as f64 * 100.0 / all as f64;
-        ("", format!("{name:<width$} {percent:>5.1} %  {}", operation.latency_us.to_text()))
+        let (outcomes, latency) = (operation.outcomes, operation.latency_us.to_text());
+        let text = match outcomes.failed() {
+            0 => latency,
+            _ if outcomes.succeeded == 0 => outcomes.failures_text(),
+            _ => format!("{latency}; {}", outcomes.failures_text()),
+        };
+        ("", format!("{name:<width$} {:>5.1} %  {text}", count(operation) * 100.0 / all))
     };
     operations.iter().filter(|_| 1 < operations.len()).map(row).collect()
 }
@@ -610,7 +672,7 @@ impl Latency {
         [p50, p90, p99, p999, max].map(|us| if max == 0.0 { "-".into() } else { duration(us) })
     }
 
-    fn to_text(self) -> String {
+    pub(super) fn to_text(self) -> String {
         if self.max == 0.0 {
             return "none: no command succeeded".into();
         }

@@ -1,6 +1,7 @@
 //! The files of a result directory: writes them, and reads them back for `bench diff` and `bench merge`.
 
 use super::error::LoadError;
+use super::ladder::LadderRun;
 use super::page::page;
 use super::record::{Recorder, histogram};
 use super::report::Report;
@@ -9,12 +10,15 @@ use hdrhistogram::Histogram;
 use hdrhistogram::serialization::Deserializer;
 use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
 use quorate_core::base::Arrange;
+use serde::Deserialize;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 const REPORT: &str = "report.json";
+/// The subdirectory with a ladder's run at its highest rate.
+pub(super) const BEST: &str = "best";
 const PAGE: &str = "report.html";
 const LOG: &str = "latency.hlog";
 const PERCENTILES: &str = "latency.hgrm";
@@ -31,6 +35,17 @@ pub(super) struct Saved {
     pub seconds: Vec<Histogram<u64>>,
     /// The latencies of each kind of operation. Empty for a run of release 0.1.0.
     pub kinds: Vec<(String, Histogram<u64>)>,
+    /// The result of a ladder. The other fields then describe its run at the highest rate.
+    pub ladder: Option<SavedLadder>,
+}
+
+/// What a comparison needs of a ladder's report.
+#[derive(Deserialize)]
+pub(super) struct SavedLadder {
+    pub slo: String,
+    pub workload: String,
+    #[serde(flatten)]
+    pub run: LadderRun,
 }
 
 pub(super) fn write(
@@ -105,18 +120,18 @@ fn invalid(path: &Path, why: &str) -> LoadError {
 }
 
 impl Saved {
-    /// Builds a run from the results that a generator thread or a remote load agent has sent: its timeline,
-    /// and the texts of its per-second and per-kind histogram logs.
-    pub fn of_logs(timeline: Vec<crate::report::Moment>, [seconds, kinds]: &[String; 2]) -> Option<Saved> {
+    /// Builds a run from the results that a generator thread or a remote load agent has sent: a report with
+    /// its timeline and operations, and the texts of its per-second and per-kind histogram logs.
+    pub fn of_logs(report: Report, [seconds, kinds]: &[String; 2]) -> Option<Saved> {
         let (Log { started, lines }, kinds) =
             (Log::parse(seconds.as_bytes())?, Log::parse(kinds.as_bytes())?.tagged());
-        let report = Report { timeline, ..Report::default() };
         Some(Saved {
             dir: PathBuf::new(),
             report,
             started,
             seconds: lines.into_iter().map(|(_, nanos)| nanos).collect(),
             kinds,
+            ladder: None,
         })
     }
 
@@ -124,10 +139,15 @@ impl Saved {
         let bytes =
             |path: &Path| std::fs::read(path).map_err(|source| LoadError::file(path, "read it", source));
         let [report_path, log_path, kinds_path] = [REPORT, LOG, KINDS_LOG].map(|name| dir.join(name));
-        let report: Report = serde_json::from_slice(&bytes(&report_path)?)
-            .map_err(|error| invalid(&report_path, &error.to_string()))?;
+        let damaged = |error: serde_json::Error| invalid(&report_path, &error.to_string());
+        let json: serde_json::Value = serde_json::from_slice(&bytes(&report_path)?).map_err(damaged)?;
+        if json.get("max_rate_within_slo").is_some() {
+            let ladder = Some(SavedLadder::deserialize(json).map_err(damaged)?);
+            return Ok(Saved { dir: dir.to_path_buf(), ladder, ..Saved::read(&dir.join(BEST))? });
+        }
+        let report = Report::deserialize(json).map_err(damaged)?;
         if report.timeline.is_empty() {
-            return Err(invalid(&report_path, "it has no timeline, like the report of a ladder"));
+            return Err(invalid(&report_path, "it has no timeline"));
         }
         let Log { started, lines } =
             Log::parse(&bytes(&log_path)?).ok_or_else(|| invalid(&log_path, "it is damaged"))?;
@@ -141,7 +161,7 @@ impl Saved {
                 Log::parse(&bytes(&kinds_path)?).ok_or_else(|| invalid(&kinds_path, "it is damaged"))?;
             kinds = log.tagged();
         }
-        Ok(Saved { dir: dir.to_path_buf(), report, started, seconds, kinds })
+        Ok(Saved { dir: dir.to_path_buf(), report, started, seconds, kinds, ladder: None })
     }
 }
 
@@ -184,13 +204,15 @@ pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
 pub(super) mod tests {
     use super::*;
     use crate::data_dir::Place;
-    use crate::report::{Latency, Moment, sample};
+    use crate::report::{Latency, Moment, OperationReport, Outcomes, sample};
+    use crate::workload::mix::Kind;
 
     /// Writes a run of reads that starts at second `start`. Each of its seconds has this many commands a tick, of this latency.
     pub fn write_run(dir: &Path, start: u64, seconds: &[(u64, u64)]) -> PathBuf {
         let mut recorder = Recorder::default();
         for (count, us) in seconds.iter().flat_map(|second| [second; 10]) {
-            recorder.latency_of(crate::workload::mix::Kind::Read, us * 1000, *count);
+            recorder.latency_of(Kind::Read, us * 1000, *count);
+            recorder.count(Kind::Read, Outcomes { succeeded: *count, ..Outcomes::default() });
             recorder.answered(*count, 0);
             recorder.end_tick();
         }
@@ -199,6 +221,9 @@ pub(super) mod tests {
             achieved_per_s: recorder.total().len() as f64 / seconds.len() as f64,
             latency_us: Latency::of(recorder.total()),
             timeline: recorder.ticks().iter().map(Moment::of).collect(),
+            operations: OperationReport::all(&recorder),
+            errors: 0,
+            indeterminate: 0,
             ..sample()
         };
         write(dir, &report, &recorder, SystemTime::UNIX_EPOCH + Duration::from_secs(start)).unwrap();
@@ -221,7 +246,7 @@ pub(super) mod tests {
             std::fs::write(a.join(LOG), damaged).unwrap();
             assert!(error(&a).contains("latency.hlog is not the result of a run"), "{damaged}");
         }
-        std::fs::write(a.join(REPORT), "{\"max_rate_within_slo\": 5}").unwrap();
+        std::fs::write(a.join(REPORT), "{}").unwrap();
         assert!(error(&a).contains("no timeline"));
     }
 }

@@ -8,7 +8,7 @@
 use super::generator::{Measured, Observer, Phase, Setup, generate, generate_with};
 use super::limit::node::{self, NodeOptions, Stop};
 use super::limit::pbft::MESSAGE_BYTES;
-use super::plan::{Distribution, Plan};
+use super::plan::Plan;
 use super::workload::{KEY_PREFIX, Workload};
 use crate::history::{Ended, HistoryRecorder, Seen};
 use crate::workload::mix::Mix;
@@ -34,7 +34,7 @@ pub(super) fn plan() -> Plan {
         value_bytes: 32,
         keys: 100,
         key_prefix: KEY_PREFIX.into(),
-        distribution: Distribution::Uniform,
+        skew: 0.0,
         read_percent: 25,
         rate: None,
         warm_up: Duration::from_millis(50),
@@ -166,6 +166,29 @@ fn a_read_modify_write_is_one_operation_and_writes_only_after_its_read_has_succe
             assert!(measured.succeeded == 300 && measured.ok <= 300);
         }
     }
+}
+
+#[test]
+fn an_error_counts_for_its_own_command_in_a_pipeline() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = server.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        let mut stream = server.accept().unwrap().0;
+        let mut reader = BufReader::new(stream.try_clone().unwrap());
+        let reply = |name: String| if name == "GET" { "-ERR no\r\n" } else { "+OK\r\n" };
+        // The replies of a whole pipeline arrive together.
+        while let Some(all) =
+            (0..10).map(|_| read_command(&mut reader).map(reply)).collect::<Option<String>>()
+        {
+            stream.write_all(all.as_bytes()).unwrap();
+        }
+    });
+    let plan = Plan { connections: 1, in_flight: 10, rate: Some(1000), warm_up: Duration::ZERO, ..plan() };
+    let measured = run(&plan, &[endpoint], 0);
+    let operations = crate::report::OperationReport::all(&measured.recorder);
+    let [read, write] = ["read", "write"].map(|name| operations[name].outcomes);
+    assert_eq!((read.succeeded, write.errors, read.errors + write.succeeded), (0, 0, 300));
+    assert_eq!((measured.errors, operations["write"].count), (read.errors, write.succeeded));
 }
 
 /// The server stalls once for 200 ms. Every command that became due meanwhile must count its wait as latency.

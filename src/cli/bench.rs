@@ -24,7 +24,10 @@ pub fn run(args: &BenchArgs, output: Output) -> Result<(), Failure> {
 fn load(args: &BenchArgs, output: Output) -> Result<(), Failure> {
     if let Some(summary) = cli::run_mode(args, client::beside)? {
         output.print(|| summary.text, || summary.json);
-        return summary.missed.map_or(Ok(()), |why| Err(Failure::new(Exit::CheckFailed, why)));
+        let missed = summary.missed.map(|why| Failure::new(Exit::CheckFailed, why));
+        return most_severe(
+            missed.into_iter().chain(summary.undecided.map(|why| Failure::new(Exit::Unknown, why))),
+        );
     }
     match args.of_each_attack() {
         None => run_one(args, output),

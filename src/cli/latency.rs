@@ -114,7 +114,8 @@ fn slowest_stage(activity: &Activity) -> Option<SlowestStage> {
         };
         Some(SlowestStage { stage: stage.name(), node: id, own_time: mean(node, stage)? - contained })
     };
-    let all = activity.0.iter().flat_map(|(id, node)| Stage::ALL.map(|stage| own_time(*id, node, stage)));
+    let all =
+        activity.0.iter().flat_map(|(id, node)| Stage::OF_WRITES.map(|stage| own_time(*id, node, stage)));
     largest(all.flatten(), |stage| stage.own_time)
 }
 
@@ -153,7 +154,7 @@ impl Report {
             largest(peers.iter().copied().filter(follows), PeerRow::total).filter(|peer| 0.0 < peer.total());
         Report {
             since_start,
-            stages: Stage::ALL.map(stage).into(),
+            stages: Stage::OF_WRITES.map(stage).into(),
             silent: overview
                 .members
                 .iter()

@@ -6,6 +6,7 @@
 use super::{Generator, Measured};
 use crate::dispatch::Deal;
 use crate::reply::Replies;
+use crate::report::Outcomes;
 use crate::workload::Step;
 use crate::workload::mix::Kind;
 use quorate_core::base::Instant;
@@ -38,6 +39,14 @@ impl Window {
 }
 
 impl Measured {
+    /// Counts how some operations of one kind have ended.
+    fn count(&mut self, kind: Kind, outcomes: Outcomes) {
+        self.succeeded += outcomes.succeeded;
+        self.errors += outcomes.errors;
+        self.indeterminate += outcomes.indeterminate;
+        self.recorder.count(kind, outcomes);
+    }
+
     /// Records a latency of `time` for `count` commands.
     fn waited(&mut self, kind: Kind, time: Duration, count: u64) {
         if 0 < count {
@@ -61,12 +70,12 @@ impl Generator<'_> {
     }
 
     /// Records the replies to a connection's oldest commands.
-    pub(super) fn count_replies(&mut self, index: usize, now: Instant, replies: Replies) {
+    pub(super) fn count_replies(&mut self, index: usize, now: Instant, replies: &Replies) {
         let window = self.window();
         let (connection, measured) = (&mut self.connections[index], &mut self.measured);
         let (hits, misses) = connection.replies.take_hits_and_misses();
-        let (mut errors, mut indeterminate) = (replies.errors as u64, replies.indeterminate as u64);
-        let (mut ok, bad) = (replies.ok as u64, errors + indeterminate);
+        let (mut ok, bad) = (replies.ok as u64, replies.failures.len() as u64);
+        let (mut failures, mut position) = (replies.failures.iter().peekable(), 0);
         // The recovery time ends at the first successful write. With reads in the mix, only the history
         // recorder knows which replies belong to writes, so it is not measured here.
         let killed_at = match self.plan.read_percent {
@@ -74,11 +83,12 @@ impl Generator<'_> {
             _ => Instant::ZERO,
         };
         connection.answered(replies.total(), |at, step, count| {
-            let failed = count.min(errors);
-            errors -= failed;
-            let unknown = (count - failed).min(indeterminate);
-            indeterminate -= unknown;
-            let (mut count, mut done) = (count, count - failed - unknown);
+            position += count as usize;
+            let (mut errors, mut indeterminate) = (0, 0);
+            while let Some(failure) = failures.next_if(|failure| failure.position < position) {
+                *(if failure.is_unknown { &mut indeterminate } else { &mut errors }) += 1;
+            }
+            let (mut count, mut done) = (count, count - errors - indeterminate);
             self.workload.end(step);
             if let Step::ReadBeforeWrite(key) = step {
                 self.modifying.extend((0..done).map(|_| (at, key)));
@@ -87,9 +97,7 @@ impl Generator<'_> {
             if !window.counts(at, now) {
                 return;
             }
-            measured.errors += failed;
-            measured.indeterminate += unknown;
-            measured.succeeded += done;
+            measured.count(step.kind(), Outcomes { succeeded: done, errors, indeterminate });
             let time = now.since(at);
             measured.waited(step.kind(), time, if SLOW_ERROR <= time { count } else { done });
             if 0 < done && killed_at != Instant::ZERO && killed_at <= at && measured.recovery.is_none() {
@@ -129,10 +137,10 @@ impl Generator<'_> {
             self.workload.end(step);
             if window.counts(at, now) {
                 measured.waited(step.kind(), now.since(at), count);
+                measured.count(step.kind(), Outcomes { indeterminate: count, ..Outcomes::default() });
                 abandoned += count;
             }
         });
-        measured.indeterminate += abandoned;
         measured.unanswered += abandoned;
         if let Some(recording) = &mut self.recording {
             recording.lost(&self.workload, index, now);

@@ -63,8 +63,8 @@ pub(crate) struct Node {
     /// Its role in group 1 at the end.
     pub role: String,
     pub resident_bytes: u64,
-    /// The latencies of each stage, in the order of `Stage::names`.
-    pub stages: [Series; Stage::ALL.len() + 1],
+    /// The latencies of each stage, in the order of `Stage::all`.
+    pub stages: [Series; Stage::COUNT],
     /// The round-trip times that the node measured, each as a peer's id and microseconds.
     pub round_trips: Vec<(u64, f64)>,
     /// The node's elections, snapshots and stalls, each with its kind and period.
@@ -106,7 +106,7 @@ impl Series {
 
 impl Node {
     pub fn timed_stages(&self) -> impl Iterator<Item = (&'static str, &Series)> {
-        Stage::names().zip(&self.stages).filter(|it| !it.1.intervals.is_empty())
+        Stage::all().map(Stage::name).zip(&self.stages).filter(|it| !it.1.intervals.is_empty())
     }
 
     pub fn summary(&self) -> String {
@@ -181,7 +181,15 @@ impl Details {
                 p99_at_most_us: at_most(0.99),
             }
         };
-        Stage::names().enumerate().map(report).filter(|it| 0 < it.count).collect()
+        Stage::all().map(Stage::name).enumerate().map(report).filter(|it| 0 < it.count).collect()
+    }
+
+    /// The number of snapshots that the nodes took. `None` unless they were seen to take writes.
+    pub fn snapshots(&self) -> Option<usize> {
+        let has_writes =
+            self.nodes.iter().any(|node| !node.stages[Stage::Receive as usize].intervals.is_empty());
+        has_writes
+            .then(|| self.nodes.iter().flat_map(|node| &node.events).filter(|it| it.0 == "snapshot").count())
     }
 
     /// The lines of `stages.hlog`.

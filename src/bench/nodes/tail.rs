@@ -40,7 +40,7 @@ pub(super) fn explain(nodes: &[Node]) -> Vec<Finding> {
     let (mut findings, mut longest) = (slow_links(nodes), None::<Finding>);
     let batches: u64 = nodes.iter().map(|node| node.stages[Stage::Receive as usize].total().len()).sum();
     // `Quorum` only waits for the other stages.
-    for stage in Stage::ALL.into_iter().filter(|stage| *stage != Stage::Quorum) {
+    for stage in Stage::all().filter(|stage| *stage != Stage::Quorum) {
         let timed = nodes
             .iter()
             .map(|node| (node.id, node.stages[stage as usize].total()))
@@ -60,7 +60,7 @@ pub(super) fn explain(nodes: &[Node]) -> Vec<Finding> {
             if let Some((percentile, us, usual)) =
                 (0..PERCENTILES.len()).filter_map(compare).find(|it| stands_out(it.1, it.2))
             {
-                let cause = if matches!(stage, Stage::Append | Stage::Sync) {
+                let cause = if matches!(stage, Stage::Append | Stage::Sync | Stage::ColdRead) {
                     "disk"
                 } else {
                     "CPU and its share of the load"

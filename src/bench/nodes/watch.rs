@@ -157,7 +157,7 @@ impl Node {
     /// Adds the latencies that each stage recorded between two samples, and the later sample's round-trip
     /// times.
     fn add_interval(&mut self, before: &Sample, sample: &Sample) {
-        for (name, series) in Stage::names().zip(&mut self.stages) {
+        for (name, series) in Stage::all().map(Stage::name).zip(&mut self.stages) {
             let read = |it: &Sample| {
                 histogram_of([&it.0["stages"][name]
                     .as_array()

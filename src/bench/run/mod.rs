@@ -602,6 +602,8 @@ impl Options {
     fn report(&self, plan: &Plan, measured: &Measured, usage: &Usage, host: Host) -> Report {
         let achieved_per_s = measured.ok as f64 / plan.duration.as_secs_f64();
         let reads = measured.hits + measured.misses;
+        let (value_bytes, value_sizes_vary) =
+            self.script.as_ref().map_or((plan.value_bytes, false), |it| it.value_sizes(plan.value_bytes));
         Report {
             protocol: match &self.target {
                 Target::Local { protocol, .. } => protocol,
@@ -615,7 +617,9 @@ impl Options {
                 Target::Local { wan, .. } => wan.map(|shape| shape.show()),
                 Target::Endpoints { .. } => None,
             },
-            value_bytes: plan.value_bytes,
+            workload_digest: self.script.as_ref().map(|script| script.digest.clone()),
+            value_bytes,
+            value_sizes_vary,
             connections: plan.connections,
             in_flight: plan.in_flight,
             offered_per_s: plan.rate,

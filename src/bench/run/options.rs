@@ -199,7 +199,8 @@ impl Options {
 
     /// The load in a few words, for reports.
     pub fn describe(&self, plan: &Plan) -> String {
-        let named = |name| format!("{name}, {} keys, {}", plan.keys, plan.pace());
+        let skew = if plan.skew == 0.0 { String::new() } else { plan.distribution() + " " };
+        let named = |name| format!("{name}, {} {skew}keys, {}", plan.keys, plan.pace());
         let load = self
             .script
             .as_ref()
@@ -208,7 +209,7 @@ impl Options {
             .map_or_else(|| plan.workload(), named);
         match self.arrivals {
             Arrivals::Even => load,
-            arrivals => format!("{load}, {} arrivals", arrivals.name()),
+            arrivals => format!("{load}, {arrivals}"),
         }
     }
 }

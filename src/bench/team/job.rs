@@ -4,13 +4,14 @@ use crate::arrivals::Arrivals;
 use crate::error::LoadError;
 use crate::generator::{self, Measured, Observer, Phase, Setup};
 use crate::plan::Plan;
-use crate::report::Moment;
+use crate::report::{Moment, OperationReport};
 use crate::workload::mix::Mix;
 use crate::workload::script::Script;
 use quorate_runtime::config::text_file;
 use quorate_runtime::io::{Driver, process};
 use quorate_runtime::tls::{Connector, Layer, Trust};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 /// The CAs, the client certificate and its key as PEM, and whether TLS is post-quantum.
@@ -55,6 +56,7 @@ pub(super) struct Part {
     /// Each error text, and how often it came.
     pub texts: Vec<(String, u64)>,
     pub timeline: Vec<Moment>,
+    pub operations: BTreeMap<String, OperationReport>,
     /// The interval logs of the seconds and of the kinds of operation.
     pub logs: [String; 2],
     /// The share of a core that the generator has used.
@@ -130,6 +132,7 @@ impl Job {
         let has_keys =
             self.mix.is_none_or(|mix| !mix.has_regions() || crate::workload::mix::REGIONS <= self.plan.keys);
         let is_sound = has_keys
+            && self.arrivals.bursts().is_none_or(|bursts| bursts.check().is_ok())
             && !self.endpoints.is_empty()
             && self.infixes.len() <= 1
             && self.first_connection < crate::plan::CONNECTIONS_MAX;
@@ -192,6 +195,7 @@ impl Job {
         Ok(Part {
             counts,
             timeline: recorder.ticks().iter().map(Moment::of).collect(),
+            operations: OperationReport::all(recorder),
             logs: logs.map(|log| String::from_utf8_lossy(&log).into()),
             busy: recorder.details.generators.iter().map(|it| it.1).sum(),
             texts: measured.texts.into_iter().collect(),

@@ -11,6 +11,7 @@ use crate::error::{GenerateError, LoadError};
 use crate::generator::{Measured, Observer, Phase, Setup};
 use crate::plan::Plan;
 use crate::record::TICK;
+use crate::report::Report;
 use crate::saved::Saved;
 use job::{Job, Part, Update};
 use quorate_core::base::lock;
@@ -184,7 +185,8 @@ impl Team {
                 what: format!("the histograms of {name} are damaged"),
                 cure: "run the same release on all hosts".into(),
             };
-            runs.push(Saved::of_logs(part.timeline, &part.logs).ok_or_else(damaged)?);
+            let report = Report { timeline: part.timeline, operations: part.operations, ..Report::default() };
+            runs.push(Saved::of_logs(report, &part.logs).ok_or_else(damaged)?);
             generators.push((name.into(), part.busy));
             job::counts(&mut all)
                 .into_iter()

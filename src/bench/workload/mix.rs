@@ -5,7 +5,7 @@
 //! cluster, and sends runs of writes to one region. Its *uniform twin* has the same operations on uniformly
 //! drawn keys.
 
-use super::Zipf;
+use super::keys::{Keys, YCSB_SKEW};
 use quorate_core::base::Prng;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -57,8 +57,8 @@ pub(crate) struct Mixer {
     /// The initial number of keys in each group.
     keys: u64,
     groups: Vec<GroupKeys>,
-    ranks: Zipf,
-    regions: Zipf,
+    ranks: Keys,
+    regions: Keys,
     /// The region that gets the writes now.
     region: u64,
 }
@@ -150,7 +150,14 @@ impl Mixer {
     pub fn new(mix: Mix, keys: u64, groups: usize) -> Mixer {
         let keys = keys / groups as u64;
         let groups = vec![GroupKeys::default(); groups];
-        Mixer { mix, keys, groups, ranks: Zipf::new(keys), regions: Zipf::new(REGIONS), region: 0 }
+        Mixer {
+            mix,
+            keys,
+            groups,
+            ranks: Keys::new(keys, YCSB_SKEW),
+            regions: Keys::new(REGIONS, YCSB_SKEW),
+            region: 0,
+        }
     }
 
     /// Draws the next operation and its first key. `connection` is the connection's index if it uses only one
@@ -163,7 +170,7 @@ impl Mixer {
             Mix::UniformTwin => random.below(self.keys),
             Mix::Context => self.context_index(kind, group as usize, random),
             Mix::YcsbD => self.latest_index(kind, group as usize, random),
-            Mix::YcsbA | Mix::YcsbB | Mix::YcsbC | Mix::YcsbF => self.ranks.scattered(random),
+            Mix::YcsbA | Mix::YcsbB | Mix::YcsbC | Mix::YcsbF => self.ranks.draw(random),
         };
         (kind, index * groups + group)
     }

@@ -4,22 +4,24 @@
 //! A key's name is a prefix, an *infix* that selects its group, and its number. A value begins with *fresh*
 //! bytes, which encode the number of the write and so make it unique.
 
+pub(crate) mod choice;
+pub(crate) mod keys;
 pub(crate) mod mix;
 pub(crate) mod script;
+mod sizes;
 
-use super::arrivals::fraction;
-use super::plan::{Distribution, Plan};
+use super::plan::Plan;
 use bytes::{BufMut, BytesMut};
+use keys::Keys;
 use mix::{BULK_KEYS, Kind, Mix, Mixer, REGIONS};
 use quorate_core::base::Prng;
 use script::{Script, Values};
+use sizes::Sizes;
 
 /// The default key prefix.
 pub const KEY_PREFIX: &str = "key:";
 /// The number of digits after a key's prefix.
 const KEY_DIGITS: usize = 12;
-/// The exponent that YCSB uses. Closer to one means more skew.
-const ZIPF_EXPONENT: f64 = 0.99;
 /// The number of bytes in a value that differ between writes.
 pub const FRESH_BYTES: usize = 8;
 /// Where the key's length begins in a template.
@@ -74,8 +76,16 @@ pub struct Workload {
     count: u64,
     /// Draws the commands of a named workload, in place of `keys` and `read_percent`.
     mixer: Option<Mixer>,
-    /// Writes the commands in place of `set` and `get`, through a buffer.
-    script: Option<(Script, Vec<u8>)>,
+    /// Writes the commands in place of `set` and `get`. Its values are the beginning of that of `set`.
+    script: Option<Scripted>,
+}
+
+struct Scripted {
+    script: Script,
+    /// The keys and the sizes of values of each operation.
+    draws: Vec<(Keys, Sizes)>,
+    preload_sizes: Sizes,
+    buffer: Vec<u8>,
 }
 
 /// An encoded `SET` or `GET`, which `fill` updates in place.
@@ -100,7 +110,7 @@ impl Workload {
         let infixes = if infixes.is_empty() { vec![String::new()] } else { infixes.to_vec() };
         let mut random = Prng::from_seed(plan.seed.wrapping_add(stream));
         let value: Vec<u8> = (0..plan.value_bytes).map(|_| b'a' + random.below(26) as u8).collect();
-        let keys = Keys::new(plan.distribution, plan.keys);
+        let keys = Keys::new(plan.keys, plan.skew);
         let prefix = &(plan.key_prefix.clone() + &infixes[0]);
         Workload {
             key_prefix: plan.key_prefix.clone(),
@@ -128,24 +138,32 @@ impl Workload {
     }
 
     pub(super) fn scripted(script: &Script, plan: &Plan) -> Workload {
-        Workload { script: Some((script.clone(), Vec::new())), ..Workload::new(plan, 0) }
+        let sizes = |own: Option<&script::Operation>| script.sizes_of(own, plan.value_bytes);
+        let of_operation =
+            |it: &script::Operation| (Keys::new(plan.keys, it.skew.unwrap_or(plan.skew)), sizes(Some(it)));
+        let (draws, preload_sizes) =
+            (Vec::from_iter(script.operations.iter().map(of_operation)), sizes(None));
+        let value_bytes =
+            draws.iter().map(|(_, sizes)| sizes.largest()).fold(preload_sizes.largest(), usize::max);
+        let script = Some(Scripted { script: script.clone(), draws, preload_sizes, buffer: Vec::new() });
+        Workload { script, ..Workload::new(&Plan { value_bytes, ..plan.clone() }, 0) }
     }
 
     /// Appends the script's preload of a key, or else its next operation.
     #[inline(never)]
     fn write_scripted(&mut self, preloaded: Option<u64>, out: &mut BytesMut) -> (Asked, Step) {
-        let (script, buffer) = self.script.as_mut().expect("the caller checked for a script");
-        let (at, key) =
-            (script.draw(&mut self.random), preloaded.unwrap_or_else(|| self.keys.draw(&mut self.random)));
-        let command = preloaded.and(script.preload.as_ref()).unwrap_or(&script.operations[at].command);
+        let Scripted { script, draws, preload_sizes, buffer } =
+            self.script.as_mut().expect("the caller checked for a script");
+        let at = script.draw(&mut self.random);
+        let (key, command, sizes) = match preloaded.zip(script.preload.as_ref()) {
+            Some((key, command)) => (key, command, &*preload_sizes),
+            None => (draws[at].0.draw(&mut self.random), &script.operations[at].command, &draws[at].1),
+        };
         self.count += 1;
         self.set.fill(&self.infixes, key, self.count);
         buffer.clear();
-        script.write(
-            command,
-            Values { prefix: &self.key_prefix, key, value: self.set.value(), random: self.random.next_u64() },
-            buffer,
-        );
+        let (value, random) = (&self.set.value()[..sizes.draw(&mut self.random)], self.random.next_u64());
+        script.write(command, Values { prefix: &self.key_prefix, key, value, random }, buffer);
         out.put_slice(buffer);
         (Asked { key, write: None }, Step::Last(Kind::Scripted(at as u8)))
     }
@@ -343,88 +361,13 @@ impl Template {
     }
 }
 
-/// The distribution from which keys are drawn.
-enum Keys {
-    Uniform { count: u64 },
-    Zipf(Zipf),
-}
-
-impl Keys {
-    fn new(distribution: Distribution, count: u64) -> Keys {
-        match distribution {
-            Distribution::Uniform => Keys::Uniform { count },
-            Distribution::Zipf => Keys::Zipf(Zipf::new(count)),
-        }
-    }
-
-    fn count(&self) -> u64 {
-        match self {
-            Keys::Uniform { count } | Keys::Zipf(Zipf { count, .. }) => *count,
-        }
-    }
-
-    fn draw(&mut self, random: &mut Prng) -> u64 {
-        match self {
-            Keys::Uniform { count } => random.below(*count),
-            Keys::Zipf(zipf) => zipf.scattered(random),
-        }
-    }
-}
-
-/// Ranks by Gray et al., "Quickly generating billion-record synthetic databases", SIGMOD 1994, section 3.
-pub(super) struct Zipf {
-    count: u64,
-    alpha: f64,
-    zeta: f64,
-    eta: f64,
-}
-
-impl Zipf {
-    pub fn new(count: u64) -> Zipf {
-        let zeta = zeta(count);
-        let alpha = 1.0 / (1.0 - ZIPF_EXPONENT);
-        let eta = (1.0 - (2.0 / count as f64).powf(1.0 - ZIPF_EXPONENT)) / (1.0 - zeta_of_two() / zeta);
-        Zipf { count, alpha, zeta, eta }
-    }
-
-    /// Draws a rank and maps it to a key, so that popular keys are not adjacent.
-    pub fn scattered(&self, random: &mut Prng) -> u64 {
-        Prng::from_seed(self.rank(random)).below(self.count)
-    }
-
-    pub fn rank(&self, random: &mut Prng) -> u64 {
-        let uniform = fraction(random);
-        let scaled = uniform * self.zeta;
-        if scaled < 1.0 {
-            return 0;
-        }
-        if scaled < zeta_of_two() {
-            return 1.min(self.count - 1);
-        }
-        let rank = self.count as f64 * (self.eta * uniform - self.eta + 1.0).powf(self.alpha);
-        (rank as u64).min(self.count - 1)
-    }
-}
-
-fn zeta_of_two() -> f64 {
-    1.0 + 0.5f64.powf(ZIPF_EXPONENT)
-}
-
-/// The sum of `1 / i^s` up to `count`: term by term to a million, by the integral beyond.
-fn zeta(count: u64) -> f64 {
-    let exact = count.min(1_000_000);
-    let sum: f64 = (1..=exact).map(|i| (i as f64).powf(-ZIPF_EXPONENT)).sum();
-    let power = 1.0 - ZIPF_EXPONENT;
-    sum + ((count as f64).powf(power) - (exact as f64).powf(power)) / power
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::collections::HashMap;
     use std::time::Duration;
 
-    fn plan(distribution: Distribution, read_percent: u8) -> Plan {
+    fn plan(skew: f64, read_percent: u8) -> Plan {
         Plan {
             connections: 1,
             in_flight: 1,
@@ -432,7 +375,7 @@ mod tests {
             value_bytes: 16,
             keys: 1000,
             key_prefix: KEY_PREFIX.into(),
-            distribution,
+            skew,
             read_percent,
             rate: None,
             warm_up: Duration::ZERO,
@@ -456,7 +399,7 @@ mod tests {
 
     #[test]
     fn commands_are_resp_and_follow_from_the_seed() {
-        let plan = plan(Distribution::Uniform, 0);
+        let plan = plan(0.0, 0);
         let commands = draw(&plan, 2);
         let lines: Vec<&str> = commands[0].split("\r\n").collect();
         assert_eq!((lines[0], lines[1], lines[2], lines[3], lines[5]), ("*3", "$3", "SET", "$16", "$16"));
@@ -467,7 +410,7 @@ mod tests {
 
     #[test]
     fn only_an_intact_value_identifies_its_write() {
-        let plan = plan(Distribution::Uniform, 0);
+        let plan = plan(0.0, 0);
         let mut workload = Workload::new(&plan, 0);
         let mut out = BytesMut::new();
         let asked = workload.write(&mut out);
@@ -488,7 +431,7 @@ mod tests {
 
     #[test]
     fn a_put_is_the_same_write_in_parts() {
-        let plan = plan(Distribution::Uniform, 0);
+        let plan = plan(0.0, 0);
         let mut parts = String::new();
         let asked = Workload::new(&plan, 0).put(|key, value| {
             parts = [key, b"\r\n$16\r\n", value, b"\r\n"].map(String::from_utf8_lossy).concat();
@@ -501,7 +444,7 @@ mod tests {
 
     #[test]
     fn a_connection_that_keeps_to_a_group_uses_all_its_keys_and_no_others() {
-        let plan = Plan { keys: 10, ..plan(Distribution::Uniform, 50) };
+        let plan = Plan { keys: 10, ..plan(0.0, 50) };
         let mut workload = Workload::over_groups(&plan, 0, &["a:", "b:", "c:"].map(String::from));
         for (connection, infix, keys) in [(0, "a:", &[0, 3, 6, 9][..]), (4, "b:", &[1, 4, 7])] {
             let mut seen = std::collections::BTreeSet::new();
@@ -519,7 +462,7 @@ mod tests {
 
     #[test]
     fn a_bulk_operation_is_one_command_with_the_keys_of_one_region() {
-        let mut workload = Workload::named(Mix::Context, &plan(Distribution::Uniform, 70), &[]);
+        let mut workload = Workload::named(Mix::Context, &plan(0.0, 70), &[]);
         for (kind, name, arguments) in [(Kind::BulkRead, "MGET", 17), (Kind::BulkWrite, "MSET", 33)] {
             let mut out = BytesMut::new();
             while workload.begin(None, &mut out).1 != Step::Last(kind) {
@@ -535,23 +478,39 @@ mod tests {
     }
 
     #[test]
+    fn each_operation_of_a_file_has_its_own_sizes_and_skew() {
+        let file = "value_bytes = '2..3'\n[[operations]]\ncommand = 'SET ${key} ${value}'\n[[operations]]\n\
+                    command = 'APPEND ${key} ${value}'\nskew = 10\nvalue_bytes = { 5 = 3, '1KiB' = '1%' }";
+        let mut workload = Workload::scripted(&Script::parse(file).unwrap(), &plan(0.0, 0));
+        let (mut sizes, mut hot) = (std::collections::BTreeMap::<_, u32>::new(), [0; 2]);
+        for _ in 0..8000 {
+            let mut out = BytesMut::new();
+            let (asked, step) = workload.begin(None, &mut out);
+            let bytes = String::from_utf8_lossy(&out).lines().last().unwrap().len();
+            *sizes.entry((step.kind().index(), bytes)).or_default() += 1;
+            hot[step.kind().index()] += u32::from(asked.key == 0);
+        }
+        let thousands = Vec::from_iter(sizes.into_iter().map(|(size, count)| (size, (count + 500) / 1000)));
+        assert_eq!(thousands, [((0, 2), 2), ((0, 3), 2), ((1, 5), 3), ((1, 1024), 1)]);
+        assert!(hot[0] < 20 && 3800 < hot[1], "{hot:?}");
+    }
+
+    #[test]
     fn the_mix_is_as_planned() {
-        let commands = draw(&plan(Distribution::Uniform, 30), 10_000);
+        let commands = draw(&plan(0.0, 30), 10_000);
         let reads = commands.iter().filter(|command| command.contains("GET")).count();
         assert!((2_700..3_300).contains(&reads), "{reads}");
     }
 
     #[test]
     fn zipf_prefers_few_keys_and_uniform_none() {
-        for (distribution, least, most) in
-            [(Distribution::Zipf, 1_000, 2_000), (Distribution::Uniform, 10, 60)]
-        {
+        for (skew, least, most) in [(keys::YCSB_SKEW, 1_000, 2_000), (0.0, 10, 60)] {
             let mut counts: HashMap<String, u32> = HashMap::new();
-            for command in draw(&plan(distribution, 100), 10_000) {
+            for command in draw(&plan(skew, 100), 10_000) {
                 *counts.entry(command).or_default() += 1;
             }
             let top = counts.values().max().copied().unwrap();
-            assert!((least..most).contains(&top), "{distribution:?}: {top}");
+            assert!((least..most).contains(&top), "{skew}: {top}");
         }
     }
 }

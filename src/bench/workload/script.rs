@@ -1,7 +1,11 @@
 //! [`Script`]: a workload that a TOML file describes. `docs/reference/bench.md` has the format.
 
-use crate::arrivals::fraction;
+use super::choice::Outline;
+use super::keys::parse_skew;
+use super::sizes::{Sizes, draw_weighted};
+use crate::arrivals::{Bursts, fraction};
 use quorate_core::base::Prng;
+use quorate_resp::command::Kind;
 use quorate_runtime::config::{text_file, units};
 use std::io::Write;
 use toml::{Table, Value};
@@ -13,6 +17,7 @@ const BUILT_IN: [(&str, &str); 4] = [
     ("vector-search", include_str!("vector-search.toml")),
 ];
 const OPERATIONS_MAX: usize = 64;
+const KEYS_MAX: u64 = 1_000_000_000_000;
 const DIMENSIONS_MAX: u64 = 4096;
 /// The intrinsic dimension of the generated vectors. Real embeddings lie in a space of few dimensions,
 /// whereas uniformly random vectors would all be about equally far apart.
@@ -24,7 +29,14 @@ const VOCABULARY: f64 = 30_000.0;
 pub(crate) struct Script {
     /// The text of the file, to send to agents.
     pub text: String,
+    /// A digest of what the file says, whatever its comments and layout.
+    pub digest: String,
     pub name: String,
+    /// The defaults of `--keys`, `--skew`, `--value-bytes` and `--arrivals`.
+    pub keys: Option<u64>,
+    pub skew: Option<f64>,
+    pub sizes: Option<Sizes>,
+    pub bursts: Option<Bursts>,
     pub setup: Vec<Template>,
     pub preload: Option<Template>,
     pub operations: Vec<Operation>,
@@ -42,6 +54,25 @@ pub(crate) struct Operation {
     pub command: Template,
     /// The number of nearest neighbours that the command returns, if its recall is to be measured, or else 0.
     pub recall: usize,
+    /// Its own skew and sizes, in place of those of the load.
+    pub skew: Option<f64>,
+    sizes: Option<Sizes>,
+}
+
+impl Operation {
+    fn has_value(&self) -> bool {
+        self.command.iter().flatten().any(|segment| *segment == Segment::Value)
+    }
+
+    /// The name of its command.
+    fn verb(&self) -> &str {
+        if let Segment::Text(first) = &self.command[0][0] { first } else { "" }
+    }
+
+    fn is_read(&self) -> bool {
+        let kind = quorate_resp::table::find(self.verb().as_bytes()).map(|command| command.kind);
+        !matches!(kind, Some(Kind::Data(op)) if !op.is_read())
+    }
 }
 
 /// The arguments of a command.
@@ -79,11 +110,11 @@ fn check_keys(table: &Table, known: &str) -> Result<(), String> {
         .map_or(Ok(()), |key| Err(format!("`{key}` is unknown; the keys here are {known}")))
 }
 
-fn word(value: &Value) -> String {
+pub(super) fn word(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), String::from)
 }
 
-fn number(table: &Table, key: &str, default: u64, max: u64) -> Result<u64, String> {
+pub(super) fn number(table: &Table, key: &str, default: u64, max: u64) -> Result<u64, String> {
     let Some(value) = table.get(key) else { return Ok(default) };
     units::integer(word(value).trim_end_matches('%'))
         .ok()
@@ -100,6 +131,23 @@ fn name_in(table: &Table, default: String) -> Result<String, String> {
     } else {
         Err(format!("the name {name:?} is invalid; use 1 to 64 ASCII letters, digits and -_."))
     }
+}
+
+fn skew_in(table: &Table) -> Result<Option<f64>, String> {
+    table.get("skew").map(|it| parse_skew(&word(it))).transpose()
+}
+
+fn bursts(value: &Value) -> Result<Bursts, String> {
+    let hint = "write bursts = { factor = 3, length = \"200ms\", every = \"1s\" }";
+    let table = value.as_table().ok_or(hint)?;
+    check_keys(table, "factor, length, every")?;
+    let time = |key| units::parse_duration(&word(table.get(key)?));
+    let factor = table.get("factor").and_then(|it| word(it).trim_end_matches('x').parse().ok());
+    let (Some(factor), Some(length), Some(every)) = (factor, time("length"), time("every")) else {
+        return Err(format!("bursts is {value}; {hint}"));
+    };
+    let bursts = Bursts { factor, length, every };
+    bursts.check().map(|()| bursts)
 }
 
 fn list<'a>(table: &'a Table, key: &str) -> &'a [Value] {
@@ -121,14 +169,22 @@ impl Script {
 
     pub fn parse(text: &str) -> Result<Script, String> {
         let file = text.parse::<Table>().map_err(|error| error.to_string())?;
-        check_keys(&file, "name, dimensions, setup, preload, scripts, operations")?;
+        check_keys(
+            &file,
+            "name, keys, skew, value_bytes, bursts, dimensions, setup, preload, scripts, operations",
+        )?;
         let lua = file
             .get("scripts")
             .map(|it| it.as_table().ok_or("write the scripts under [scripts], as NAME = \"LUA\""))
             .transpose()?;
         let mut script = Script {
             text: text.into(),
+            digest: sha1_smol::Sha1::from(file.to_string()).digest().to_string(),
             name: name_in(&file, "own".into())?,
+            keys: Some(number(&file, "keys", 0, KEYS_MAX)?).filter(|keys| 0 < *keys),
+            skew: skew_in(&file)?,
+            sizes: file.get("value_bytes").map(Sizes::parse).transpose()?,
+            bursts: file.get("bursts").map(bursts).transpose()?,
             lua: lua.into_iter().flatten().map(|(name, text)| (name.clone(), word(text))).collect(),
             projection: (0..number(&file, "dimensions", 128, DIMENSIONS_MAX)?)
                 .map(|row| latent(!row))
@@ -150,7 +206,7 @@ impl Script {
 
     fn operation(&self, value: &Value) -> Result<Operation, String> {
         let table = value.as_table().ok_or("begin it with [[operations]]")?;
-        check_keys(table, "name, weight, command, recall")?;
+        check_keys(table, "name, weight, command, skew, value_bytes, recall")?;
         let command = self.template(
             table.get("command").ok_or("it has no command; add one, like command = \"GET ${key}\"")?,
         )?;
@@ -159,14 +215,17 @@ impl Script {
             if let Segment::Text(first) = &command[0][0] { first.to_lowercase() } else { String::new() },
         )?;
         let recall = number(table, "recall", 0, 1000)? as usize;
-        match () {
-            _ if self.operations.iter().any(|other| other.name == name) => {
-                Err(format!("the name {name} is taken; give each its own"))
-            }
-            _ if 0 < recall && !command.iter().flatten().any(|it| *it == Segment::Query) => {
-                Err("recall needs ${query} in the command".into())
-            }
-            _ => Ok(Operation { name, weight: number(table, "weight", 1, 1_000_000)?, command, recall }),
+        let (weight, skew) = (number(table, "weight", 1, 1_000_000)?, skew_in(table)?);
+        let sizes = table.get("value_bytes").map(Sizes::parse).transpose()?;
+        let operation = Operation { name, weight, command, recall, skew, sizes };
+        if self.operations.iter().any(|other| other.name == operation.name) {
+            Err(format!("the name {} is taken; give each its own", operation.name))
+        } else if 0 < recall && !operation.command.iter().flatten().any(|it| *it == Segment::Query) {
+            Err("recall needs ${query} in the command".into())
+        } else if operation.sizes.is_some() && !operation.has_value() {
+            Err("value_bytes needs ${value} in the command".into())
+        } else {
+            Ok(operation)
         }
     }
 
@@ -219,11 +278,60 @@ impl Script {
 
     /// Draws the next operation by weight, and returns its index in `operations`.
     pub fn draw(&self, random: &mut Prng) -> usize {
-        let mut left = random.below(self.operations.iter().map(|it| it.weight).sum());
-        self.operations
-            .iter()
-            .take_while(|it| left.checked_sub(it.weight).map(|rest| left = rest).is_some())
-            .count()
+        draw_weighted(self.operations.iter().map(|it| it.weight), random)
+    }
+
+    /// The sizes of the values of an operation, or of the preload. `value_bytes` is the load's single size.
+    pub(super) fn sizes_of(&self, operation: Option<&Operation>, value_bytes: usize) -> Sizes {
+        let varying = self.sizes.as_ref().filter(|sizes| sizes.varies());
+        operation.and_then(|it| it.sizes.as_ref()).or(varying).cloned().unwrap_or(Sizes::exactly(value_bytes))
+    }
+
+    /// Whether the load's single size applies to any value.
+    pub fn follows_value_bytes(&self) -> bool {
+        let has_own = |it: &Operation| it.sizes.is_some();
+        let is_overridden = self.preload.is_none()
+            && self.operations.iter().any(has_own)
+            && self.operations.iter().filter(|it| it.has_value()).all(has_own);
+        !is_overridden && !self.sizes.as_ref().is_some_and(Sizes::varies)
+    }
+
+    /// The mean of `figure` over the operations for which it is known, by their weights.
+    fn mean(&self, figure: impl Fn(&Operation) -> Option<f64>) -> Option<f64> {
+        let known = self.operations.iter().filter_map(|it| Some((figure(it)?, it.weight as f64)));
+        let (sum, weights) =
+            known.fold((0.0, 0.0), |sums, (value, weight)| (sums.0 + value * weight, sums.1 + weight));
+        (0.0 < weights).then(|| sum / weights)
+    }
+
+    /// The mean size of the operations' values, and whether they differ.
+    pub fn value_sizes(&self, value_bytes: usize) -> (usize, bool) {
+        let sizes = |it: &Operation| it.has_value().then(|| self.sizes_of(Some(it), value_bytes));
+        let mean = self.mean(|it| Some(sizes(it)?.mean())).map_or(value_bytes, |mean| mean.round() as usize);
+        (mean, self.operations.iter().filter_map(sizes).any(|it| it.varies() || it.largest() != mean))
+    }
+
+    pub(super) fn outline(&self, value_bytes: usize) -> Outline {
+        let write_bytes = |operation: &Operation| {
+            let bytes = |segment: &Segment| match segment {
+                Segment::Text(text) => text.len() as f64,
+                Segment::Value => self.sizes_of(Some(operation), value_bytes).mean(),
+                Segment::Vector | Segment::Query => (size_of::<f32>() * self.projection.len()) as f64,
+                // A word or a number has about five bytes.
+                Segment::Words(count) => 5.0 * *count as f64,
+                Segment::Prefix | Segment::Number | Segment::Id(..) => 5.0,
+                Segment::Key => 0.0,
+            };
+            (!operation.is_read()).then(|| operation.command[1..].iter().flatten().map(bytes).sum())
+        };
+        let is_plain =
+            |it: &Operation| ["GET", "SET"].iter().any(|name| it.verb().eq_ignore_ascii_case(name));
+        Outline {
+            read_share: self.mean(|it| Some(f64::from(u8::from(it.is_read())))).unwrap_or(0.0),
+            write_bytes: self.mean(write_bytes).map_or(value_bytes, |bytes| bytes as usize),
+            burst_factor: self.bursts.map_or(1.0, |bursts| bursts.factor),
+            is_plain: self.operations.iter().all(is_plain) && self.setup.is_empty(),
+        }
     }
 
     /// The vector of a key's number, or of a query's random number.
@@ -308,6 +416,27 @@ mod tests {
     }
 
     #[test]
+    fn the_outline_has_the_reads_the_written_bytes_and_the_bursts() {
+        let operations = "[[operations]]\ncommand = 'GET ${key}'\nweight = 3\n[[operations]]\ncommand = 'set ${key} ${value}'";
+        let parse = |head: &str| Script::parse(&format!("{head}\n{operations}"));
+        let script =
+            parse("value_bytes = '100..300'\nbursts = { factor = 4, length = '1s', every = '1m' }").unwrap();
+        assert_eq!(
+            script.outline(7),
+            Outline { read_share: 0.75, write_bytes: 200, burst_factor: 4.0, is_plain: true }
+        );
+        assert_eq!((script.value_sizes(7), parse("").unwrap().value_sizes(7)), ((200, true), (7, false)));
+        assert!(!Script::find("memories").unwrap().outline(7).is_plain);
+        assert_eq!(parse("# a note").unwrap().digest, parse("").unwrap().digest);
+        assert_ne!(script.digest, parse("").unwrap().digest);
+        assert!(
+            parse("bursts = { factor = 4, length = '1s', every = '3s' }")
+                .unwrap_err()
+                .contains("at least 4s")
+        );
+    }
+
+    #[test]
     fn a_mistake_is_named() {
         for (lines, why) in [
             ("", "no command"),
@@ -318,6 +447,11 @@ mod tests {
             ("command = 'GET ${id%0}'", "${id%0} is invalid"),
             ("command = 'PING'\nweight = -1", "weight is -1"),
             ("command = 'PING'\nrecall = 1", "needs ${query}"),
+            ("command = 'PING'\nvalue_bytes = 1", "needs ${value}"),
+            ("command = 'PING'\nvalue_bytes = '9..1'", "has \"9..1\""),
+            ("command = 'PING'\nvalue_bytes = '1GiB'", "up to 64MiB"),
+            ("command = 'PING'\nvalue_bytes = { 1 = 0 }", "the weight of 1 is 0"),
+            ("command = 'PING'\nskew = -1", "the skew is -1"),
         ] {
             let said = Script::parse(&format!("[[operations]]\n{lines}")).unwrap_err();
             assert!(said.starts_with("operation 1") && said.contains(why), "{said}");

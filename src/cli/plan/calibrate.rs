@@ -12,6 +12,7 @@ use quorate_runtime::io::affinity;
 use quorate_sim::capacity::fit::{self, ROLE_PROBE_THREADS, RoleSample, Sample};
 use quorate_sim::capacity::{Calibration, RoleFactors, Setup};
 use serde_json::{Value, json};
+use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,7 @@ const LARGE_BYTES: usize = 1 << 20;
 const TIMED_FOR: Duration = Duration::from_secs(1);
 
 /// The arguments of `quorate plan calibrate`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(super) struct CalibrateArgs {
     /// A directory on the disk that the nodes will use [default: as for `bench`]
     #[arg(long, value_name = "DIR")]
@@ -42,6 +43,14 @@ pub(super) struct Model {
     /// Corrections to the modelled CPU cost of each role that a thread can run, such as `store` or `log`.
     pub roles: RoleFactors,
     pub file: Option<PathBuf>,
+    /// How a workload has changed the plan.
+    pub remarks: Vec<String>,
+}
+
+impl Model {
+    fn new(calibration: Calibration, roles: RoleFactors, file: Option<PathBuf>) -> Model {
+        Model { calibration, roles, file, remarks: Vec::new() }
+    }
 }
 
 fn usual_file() -> Option<PathBuf> {
@@ -52,7 +61,7 @@ fn usual_file() -> Option<PathBuf> {
 
 pub(super) fn load(named: Option<&Path>) -> Result<Model, Failure> {
     let Some(file) = named.map(PathBuf::from).or_else(|| usual_file().filter(|file| file.exists())) else {
-        return Ok(Model { calibration: Calibration::default(), roles: RoleFactors::built_in(), file: None });
+        return Ok(Model::new(Calibration::default(), RoleFactors::built_in(), None));
     };
     let text = text_file::read(&file, text_file::CONFIG_BYTES_MAX)
         .map_err(|error| Failure::io(&file, "read it", &error))?;
@@ -63,7 +72,7 @@ pub(super) fn load(named: Option<&Path>) -> Result<Model, Failure> {
         ))
     };
     let calibration = Calibration::parse(&text).map_err(invalid)?;
-    Ok(Model { calibration, roles: RoleFactors::parse(&text).map_err(invalid)?, file: Some(file) })
+    Ok(Model::new(calibration, RoleFactors::parse(&text).map_err(invalid)?, Some(file)))
 }
 
 pub(super) fn run(args: &CalibrateArgs, output: Output) -> Result<(), Failure> {
@@ -87,8 +96,8 @@ pub(super) fn run(args: &CalibrateArgs, output: Output) -> Result<(), Failure> {
     let (samples, role_samples) = measure_all(place.path(), output)?;
     output.progress()("fitting the costs");
     let calibration = fit::fit(&host, &samples);
-    let model =
-        Model { roles: fit::fit_roles(&calibration, &role_samples), calibration, file: Some(file.clone()) };
+    let roles = fit::fit_roles(&calibration, &role_samples);
+    let model = Model::new(calibration, roles, Some(file.clone()));
     let mut saved = json!(model.calibration);
     saved["roles"] = json!(model.roles);
     let text = serde_json::to_string_pretty(&saved).expect("plain data") + "\n";
@@ -155,7 +164,7 @@ fn measure_all(dir: &Path, output: Output) -> Result<(Vec<Sample>, Vec<RoleSampl
     let mut run = |flags: String| {
         started += 1;
         output.progress()(&format!("benchmark {started} of {count}: {flags}"));
-        Run::of(flags, dir)
+        Run::of(flags, &["-t".as_ref(), "2s".as_ref(), "--dir".as_ref(), dir.as_os_str()])
     };
     let (mut samples, mut role_samples) = (Vec::new(), Vec::new());
     for setup in probes {
@@ -169,9 +178,9 @@ fn measure_all(dir: &Path, output: Output) -> Result<(Vec<Sample>, Vec<RoleSampl
 }
 
 /// One run of `quorate bench`.
-struct Run {
+pub(super) struct Run {
     flags: String,
-    report: Value,
+    pub report: Value,
     /// The last line of its standard error, which explains a missing figure.
     complaint: String,
 }
@@ -181,20 +190,18 @@ fn failed(flags: &str, why: &dyn std::fmt::Display) -> Failure {
 }
 
 impl Run {
-    fn of(flags: String, dir: &Path) -> Result<Run, Failure> {
+    /// Runs it with `flags`, which are separated by spaces, and with `more`.
+    pub fn of(flags: String, more: &[&OsStr]) -> Result<Run, Failure> {
         let mut command = Command::new(std::env::current_exe().map_err(|error| failed(&flags, &error))?);
-        command
-            .arg("bench")
-            .args(flags.split(' '))
-            .args("-t 2s --warm-up 700ms --no-results -o json".split(' '));
-        let out = command.arg("--dir").arg(dir).output().map_err(|error| failed(&flags, &error))?;
+        command.arg("bench").args(flags.split(' ')).args("--warm-up 700ms --no-results -o json".split(' '));
+        let out = command.args(more).output().map_err(|error| failed(&flags, &error))?;
         let complaint =
             String::from_utf8_lossy(&out.stderr).lines().last().unwrap_or("no command succeeded").into();
         Ok(Run { flags, report: serde_json::from_slice(&out.stdout).unwrap_or_default(), complaint })
     }
 
     /// The positive number at a JSON pointer.
-    fn number(&self, pointer: &str) -> Result<f64, Failure> {
+    pub fn number(&self, pointer: &str) -> Result<f64, Failure> {
         let number = self.report.pointer(pointer).and_then(Value::as_f64);
         number.filter(|number| 0.0 < *number).ok_or_else(|| failed(&self.flags, &self.complaint))
     }

@@ -2,12 +2,14 @@
 //!
 //! - `calibrate` fits the cost model to this host.
 //! - `target` searches the configurations.
+//! - `workload` adds the costs of a workload's commands.
 //! - `report` prints predictions, and draws them against the cluster's size.
 
 mod calibrate;
 mod estimate;
 mod report;
 mod target;
+mod workload;
 
 use super::exit::Failure;
 use super::output::Output;
@@ -16,7 +18,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use estimate::Estimate;
 use quorate_bench::cli::{Rate, parse_rate};
 use quorate_bench::proxy::{Shape, profile};
-use quorate_bench::{Mix, Objective};
+use quorate_bench::{Choice, Objective};
 use quorate_core::limits::NODES_MAX;
 use quorate_runtime::config::units;
 use quorate_sim::ProtocolName;
@@ -26,11 +28,12 @@ use std::time::Duration;
 
 /// The maximum number of commands in flight that a simulation can hold.
 const WINDOW_MAX: usize = 1 << 20;
+const VALUE_BYTES_MAX: usize = 1 << 20;
 /// The longest one-way delay and the slowest disk that are simulated.
 const DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// The arguments of `quorate plan`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(super) struct PlanArgs {
     #[command(subcommand)]
@@ -85,20 +88,20 @@ pub(super) struct PlanArgs {
     /// Commands in flight per connection [default: 16; with a target, as many as its rate needs]
     #[arg(long, short = 'P', value_parser = clap::value_parser!(u32).range(1..))]
     in_flight: Option<u32>,
-    /// Size of a value, like 256 or 1KiB
-    #[arg(long, short = 'd', default_value_t = 256, value_parser = value_size)]
-    value_bytes: u32,
-    /// Number of distinct keys
-    #[arg(long, default_value_t = 100_000)]
-    keys: u64,
+    /// Size of a value, like 256 or 1KiB [default: the workload's, or 256]
+    #[arg(long, short = 'd', value_parser = value_size)]
+    value_bytes: Option<usize>,
+    /// Number of distinct keys [default: the workload's, or 100000]
+    #[arg(long, value_parser = units::integer)]
+    keys: Option<u64>,
     /// Percentage of commands that are reads
     #[arg(long, default_value_t = 0, value_name = "PERCENT", value_parser = quorate_runtime::config::units::percent)]
     reads: u8,
-    /// A named mix of operations, of which only the share of reads is modelled
-    #[arg(long, value_enum, value_name = "NAME", conflicts_with = "reads")]
-    workload: Option<Mix>,
+    /// A workload of `bench`. The costs of commands other than GET and SET are measured on a temporary cluster
+    #[arg(long, value_parser = Choice::parse, value_name = "NAME|FILE", conflicts_with = "reads")]
+    workload: Option<Choice>,
     /// Target: latency limits at --rate, such as p999=100ms. Exits with 7 if no configuration meets the target
-    #[arg(long, value_name = "PERCENTILE=TIME,...", value_parser = Objective::parse)]
+    #[arg(long, value_name = "PERCENTILE=TIME,...", value_parser = parse_objective)]
     slo: Option<Objective>,
     /// Target: the number of nodes that may crash [default: 1]
     #[arg(long, value_name = "F", value_parser = clap::value_parser!(u8).range(..=31), conflicts_with = "nodes")]
@@ -113,9 +116,11 @@ pub(super) struct PlanArgs {
     /// The cost model [default: the one that `plan calibrate` has saved, or else the built-in one]
     #[arg(long, value_name = "FILE", env = "QUORATE_CALIBRATION")]
     calibration: Option<PathBuf>,
+    #[arg(skip)]
+    load: workload::Load,
 }
 
-#[derive(Subcommand, Debug)]
+#[derive(Subcommand, Clone, Debug)]
 enum Tool {
     /// Fit the cost model to this host with a few short benchmarks; run it on an idle host
     Calibrate(calibrate::CalibrateArgs),
@@ -123,6 +128,14 @@ enum Tool {
 
 fn parse_time(text: &str) -> Result<Duration, String> {
     units::parse_duration(text).ok_or_else(|| "write a time with its unit, such as 200us or 2ms".into())
+}
+
+fn parse_objective(text: &str) -> Result<Objective, String> {
+    let objective = Objective::parse(text)?;
+    let named = objective.operations().next().map(String::from);
+    named.map_or(Ok(objective), |name| {
+        Err(format!("the planner predicts the latency of all operations together; omit `{name}:`"))
+    })
 }
 
 /// Returns bytes per second.
@@ -143,7 +156,8 @@ pub(super) fn run(args: &PlanArgs, output: Output) -> Result<(), Failure> {
     if let Some(Tool::Calibrate(args)) = &args.tool {
         return calibrate::run(args, output);
     }
-    let model = calibrate::load(args.calibration.as_deref())?;
+    let (mut model, args) = (calibrate::load(args.calibration.as_deref())?, &mut args.clone());
+    workload::resolve(args, &mut model, output)?;
     let setup = args.setup(args.named_protocol().unwrap_or_default(), None, args.cores)?;
     if let Some(file) = &args.html {
         report::write_page(args, &model, file, output)?;
@@ -210,9 +224,10 @@ impl PlanArgs {
             rate: if let Rate::PerSecond(rate) = self.rate { Some(rate) } else { None },
             connections: self.connections.map_or(usual_connections, |count| count as usize),
             in_flight: self.in_flight.map_or(16, |count| count as usize),
-            value_bytes: self.value_bytes as usize,
-            reads: self.workload.map_or(f64::from(self.reads) / 100.0, Mix::read_share),
-            keys: self.keys,
+            value_bytes: self.load.value_bytes,
+            reads: self.load.reads,
+            executions: self.load.executions,
+            keys: self.load.keys,
         };
         let slowest = wan.map(|shape| shape.latency).max(self.disk_latency).unwrap_or_default();
         Err(Failure::usage(match setup.connections.saturating_mul(setup.in_flight) {
@@ -252,9 +267,9 @@ impl PlanArgs {
     }
 }
 
-fn value_size(text: &str) -> Result<u32, String> {
-    match quorate_runtime::config::units::size(text).map_err(|why| why.to_string())? {
-        bytes @ ..=0x10_0000 => Ok(bytes as u32),
+fn value_size(text: &str) -> Result<usize, String> {
+    match units::size(text).map_err(|why| why.to_string())? as usize {
+        bytes @ ..=VALUE_BYTES_MAX => Ok(bytes),
         _ => Err("the model covers values up to 1MiB".into()),
     }
 }

@@ -34,10 +34,11 @@ pub(super) fn describe(setup: &Setup) -> String {
 }
 
 pub(super) fn caveat(model: &Model) -> String {
-    match &model.file {
+    let caveat = match &model.file {
         Some(file) => format!("These are predictions, not measurements. Calibration: {}", file.display()),
         None => "These are predictions, not measurements. They use the built-in calibration, so their bands may not hold here; `quorate plan calibrate` fits one to this host.".into(),
-    }
+    };
+    [&model.remarks[..], &[caveat]].concat().join("\n")
 }
 
 /// The cells under [`COLUMNS`].
@@ -108,8 +109,13 @@ fn memory_bytes_min(setup: &Setup, prediction: &Prediction) -> u64 {
     const SHORT_VALUE_BYTES_MAX: usize = 128;
     /// What a value on disk leaves in memory.
     const REFERENCE_BYTES: usize = 50;
-    let freed =
-        if SHORT_VALUE_BYTES_MAX < setup.value_bytes { setup.value_bytes - REFERENCE_BYTES } else { 0 };
+    // The bytes of other commands say little about the values that they leave.
+    let is_plain = setup.executions == [1.0; 2];
+    let freed = if is_plain && SHORT_VALUE_BYTES_MAX < setup.value_bytes {
+        setup.value_bytes - REFERENCE_BYTES
+    } else {
+        0
+    };
     prediction.memory_bytes.saturating_sub(setup.keys.saturating_mul(freed as u64))
 }
 
@@ -162,6 +168,7 @@ pub(super) fn to_json(setup: &Setup, estimate: &Estimate, model: &Model) -> Valu
     json!({
         "is_prediction": true,
         "calibration": model.file,
+        "remarks": model.remarks,
         "protocol": setup.protocol.kind().name(),
         "nodes": setup.nodes,
         "replicas": setup.replicas.unwrap_or(setup.nodes),

@@ -153,7 +153,7 @@ fn to_json(earlier: &Sample, later: &Sample) -> Value {
         "threads": threads.0, "busiest_thread": threads.busiest(),
         "writes_per_second": activity.rate(|node| node.writes), "reads_per_second": activity.rate(|node| node.reads),
         "nodes": later.overview.members.iter().map(node).collect::<Vec<_>>(), "groups": later.overview.groups,
-        "stages": Stage::ALL.map(stage), "usage": later.overview.usage, "warnings": warnings(later), "health": later.overview.health,
+        "stages": Stage::OF_WRITES.map(stage), "usage": later.overview.usage, "warnings": warnings(later), "health": later.overview.health,
     })
 }
 
@@ -286,7 +286,7 @@ impl View {
             overview.members.iter().map(|member| node_row(later, member, activity.0.get(&member.id))),
         );
         let mut stages = vec![row(["STAGE", "MEAN", "P50", "P99"])];
-        for stage in Stage::ALL {
+        for stage in Stage::OF_WRITES {
             let all = activity.stage(stage);
             let [mean, p50, p99] = [all.mean(), all.quantile(0.5), all.quantile(0.99)].map(show_seconds);
             stages.push(vec![stage.name().into(), mean, p50, p99]);

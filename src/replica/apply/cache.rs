@@ -179,7 +179,7 @@ impl Cache {
             to.gauge(name, help, labels, value as f64);
         }
         if !self.latency.is_empty() {
-            Stage::report_named(Stage::COLD_READ, labels[0], &self.latency, to);
+            Stage::ColdRead.report(labels[0], &self.latency, to);
         }
         let counters = &values.counters;
         for (name, help, counter) in [

@@ -147,7 +147,7 @@ impl<M: HostedMachine> Hosted<M> {
             && self.prefetch_read(shared, read.id, &read.body)
             && self.prepare_read(shared, read.id, &read.body)
         {
-            self.read(shared, read.id, &read.body);
+            self.read(shared, &read);
         } else {
             self.waiting.push_back(read);
         }
@@ -206,7 +206,7 @@ impl<M: HostedMachine> Hosted<M> {
         let Some(admission) = self.attempt_entry(entry, replies.as_mut()) else { return Some(committed) };
         shared.offer_catalog(self.id, self.keyspace());
         let made = clock();
-        shared.latency.saturating_record(made.since(*at).as_nanos() as u64);
+        shared.timings.applied(made.since(*at).as_nanos() as u64, is_own.then_some(entry.body.bytes()));
         self.note_entry(shared, entry, admission);
 
         let has_run_commands = admission == Admission::Applied && entry.kind == EntryKind::Batch;
@@ -301,7 +301,9 @@ impl<M: HostedMachine> Hosted<M> {
         (has_run && !self.is_fenced()).then_some(replies)
     }
 
-    fn read(&mut self, shared: &mut Shared, id: u64, batch: &[u8]) {
+    fn read(&mut self, shared: &mut Shared, read: &Read) {
+        let (id, batch) = (read.id, &read.body[..]);
+        shared.timings.answered(batch, read.arrived);
         if self.prefetches.has_failed(id) {
             return shared.answer(self.id, Answer::ReadFailed { id, why: Failure::Repairing });
         }
@@ -312,6 +314,12 @@ impl<M: HostedMachine> Hosted<M> {
         };
         self.capture_at_marker(batch, false);
         shared.answer(self.id, Answer::Read { id, replies: bytes.into(), ends });
+    }
+
+    fn read_waiting(&mut self, shared: &mut Shared, at: usize) {
+        if let Some(read) = self.waiting.remove(at) {
+            self.read(shared, &read);
+        }
     }
 
     /// Returns false if the read has to wait for its searches.
@@ -370,7 +378,7 @@ impl<M: HostedMachine> Hosted<M> {
                 self.waiting.push_front(read);
                 return count + self.answer_behind_search(shared, spent_before);
             }
-            self.read(shared, read.id, &read.body);
+            self.read(shared, &read);
             count += 1;
         }
         count
@@ -417,8 +425,7 @@ impl<M: HostedMachine> Hosted<M> {
                 && self.recent_read(at).is_some()
                 && self.prefetch_read(shared, id, &body)
             {
-                self.waiting.remove(at);
-                self.read(shared, id, &body);
+                self.read_waiting(shared, at);
             } else {
                 at += 1;
             }
@@ -447,8 +454,7 @@ impl<M: HostedMachine> Hosted<M> {
                 if !self.prefetch_read(shared, id, &body) {
                     break;
                 }
-                self.waiting.remove(at);
-                self.read(shared, id, &body);
+                self.read_waiting(shared, at);
             }
         }
         if 0 < count && shared.may_answer(self.id) {
@@ -457,8 +463,7 @@ impl<M: HostedMachine> Hosted<M> {
             if let Some((id, body)) = self.recent_read(at)
                 && self.prepare_read(shared, id, &body)
             {
-                self.waiting.remove(at);
-                self.read(shared, id, &body);
+                self.read_waiting(shared, at);
             }
         }
     }

@@ -26,7 +26,7 @@ pub(super) struct Read {
     pub slot: Slot,
     pub id: u64,
     pub body: Bytes,
-    arrived: Instant,
+    pub arrived: Instant,
     /// The wall clock when the read arrived, or zero if it need not wait for a deadline.
     clock: Stamp,
 }

@@ -54,6 +54,7 @@ mod stall;
 mod status;
 #[cfg(test)]
 mod tests;
+mod timing;
 mod work;
 mod workers;
 
@@ -162,6 +163,7 @@ impl<M: HostedMachine> ApplyAgent<M> {
             Some(group) => group.turn(&mut self.shared, usize::MAX, clock),
             None => self.visit_groups(clock),
         };
+        self.shared.timings.end_turn(clock);
         done += self.evict() + self.shared.send_feedback();
         // With a single group, that group reads the ring directly. It has left an input that is not for it,
         // so ask for another turn to sort that input.

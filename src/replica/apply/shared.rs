@@ -7,17 +7,16 @@ use super::events::Forwarder;
 use super::idle::Spacing;
 use super::permits::Permits;
 use super::status::Totals;
+use super::timing::Timings;
 use crate::groups::Directory;
 use crate::groups::crash_loop::ShardTracker;
 use crate::index_files::IndexFiles;
-use hdrhistogram::Histogram;
 use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin, Slot, Stamp};
 use quorate_core::wire::Entry;
 use quorate_core::wire::compare::Report;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Answer, Decided, Feedback, Keep, Load};
 use quorate_front::replies::NativeTally;
-use quorate_runtime::meter::latencies;
 use quorate_store::Keyspace;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -100,8 +99,7 @@ pub(super) struct Shared {
     /// Set if a log holds batches from a later incarnation of this node.
     pub superseded_by: Option<u64>,
     pub totals: Totals,
-    /// Nanoseconds from an entry's commit until its replies are ready.
-    pub latency: Histogram<u64>,
+    pub timings: Timings,
 }
 
 impl Shared {
@@ -141,7 +139,7 @@ impl Shared {
             level_max: 0,
             superseded_by: None,
             totals: Totals::default(),
-            latency: latencies(),
+            timings: Timings::new(),
             directory,
         }
     }

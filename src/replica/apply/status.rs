@@ -6,7 +6,6 @@ use super::{ApplyAgent, HostedMachine};
 use quorate_core::base::NodeId;
 use quorate_core::machine::Admission;
 use quorate_core::machine::pool::Vote;
-use quorate_runtime::meter::stages::Stage;
 use quorate_runtime::meter::{Metered, Report};
 
 /// One group's counts, for its metrics.
@@ -149,8 +148,8 @@ impl<M: HostedMachine> Metered for ApplyAgent<M> {
     fn report(&self, to: &mut dyn Report) {
         let shard = self.shared.shard.to_string();
         match self.shared.sole {
-            Some(group) => Stage::Apply.report(("group", &group.to_string()), &self.shared.latency, to),
-            None => Stage::Apply.report(("shard", &shard), &self.shared.latency, to),
+            Some(group) => self.shared.timings.report(("group", &group.to_string()), to),
+            None => self.shared.timings.report(("shard", &shard), to),
         }
         let last = self.follower.groups.last_with_metrics();
         self.groups.range(..=last).for_each(|(_, group)| group.report(to));

@@ -69,6 +69,8 @@ pub struct Setup {
     pub value_bytes: usize,
     /// The share of reads, from 0 to 1.
     pub reads: f64,
+    /// The store's work for a read and for a write, as a multiple of that for a `GET` or `SET`.
+    pub executions: [f64; 2],
     /// The number of stored keys.
     pub keys: u64,
 }
@@ -149,7 +151,7 @@ pub struct Utilization {
 
 impl Setup {
     /// What `bench` does by default, with this protocol and size.
-    pub(crate) fn new(protocol: ProtocolName, nodes: usize) -> Setup {
+    pub fn new(protocol: ProtocolName, nodes: usize) -> Setup {
         Setup {
             protocol,
             nodes,
@@ -167,6 +169,7 @@ impl Setup {
             in_flight: 16,
             value_bytes: 256,
             reads: 0.0,
+            executions: [1.0; 2],
             keys: 100_000,
         }
     }

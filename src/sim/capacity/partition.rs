@@ -156,7 +156,7 @@ impl<'a> Partition<'a> {
     pub fn take(&mut self, pipeline: Pipeline, work: &mut RoleWork) {
         self.tuning.count_sent(pipeline.commands as u32, false);
         let reads = if pipeline.is_read_only { 1.0 } else { 1.0 - self.setup.write_share() };
-        work[Role::Store].execution += pipeline.commands as f64 * reads;
+        work[Role::Store].execution += pipeline.commands as f64 * reads * self.setup.executions[0];
         match pipeline.is_read_only {
             true => self.gathered_reads.push(pipeline),
             false => self.waiting.push_back(pipeline),
@@ -264,7 +264,8 @@ impl<'a> Partition<'a> {
                 && entry.kind == EntryKind::Batch
             {
                 let bytes = entry.body.len() as f64;
-                work[Role::Store].execution += self.setup.write_share() * bytes / self.setup.command_bytes();
+                let writes = self.setup.write_share() * bytes / self.setup.command_bytes();
+                work[Role::Store].execution += writes * self.setup.executions[1];
                 work[Role::Open].signature += f64::from(capabilities.is_byzantine());
                 work[Role::Replica].coded_kilobyte +=
                     f64::from(capabilities.dealt_keys) * self.setup.expansion() * bytes / 1000.0;

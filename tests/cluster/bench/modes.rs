@@ -54,27 +54,64 @@ fn workloads_report_each_kind_and_their_results_can_be_compared_and_merged() {
     let reads = |report: &Value| report["operations"]["read"]["count"].as_u64().unwrap();
     assert_eq!(reads(&merged), reads(&latest) + reads(&modified));
     super::decode_elsewhere(&cluster.dir.join("bench-merged"));
-    let diff = bench(&cluster, "bench diff d f/report.json -o json");
+    let diff = bench(&cluster, "bench diff d f/report.json --any-workload -o json");
     let rate = diff["figures"][0]["b"].as_f64().unwrap();
     assert!((rate - modified["achieved_per_s"].as_f64().unwrap()).abs() < 0.01, "{diff}");
 }
 
 #[test]
-fn a_ladder_reports_the_highest_rate_that_met_the_objective() {
+fn a_ladder_reports_a_rate_that_has_held_and_can_be_compared() {
     let turn = Cluster::init("bench-ladder", 1);
     // The flush delay sets the capacity, so that the ladder needs little CPU.
-    let args =
-        "bench --nodes 1 --flush-delay 5ms -c 2 -P 2 --ladder --slo p50=2s -t 300ms --warm-up 50ms -o json";
+    let args = "bench --nodes 1 --flush-delay 5ms -c 2 -P 2 --ladder --slo write:p50=2s -t 300ms --confirm 1s --warm-up 50ms -o json";
     let (code, ladder) = run_bench(&turn, args);
     let steps = ladder["steps"].as_array().expect("steps");
-    let met = steps.iter().filter(|step| step["within_slo"] == true);
-    let best = met.filter_map(|step| step["offered_per_s"].as_u64()).max();
+    let held = steps.last().filter(|step| step["within_slo"] == true && step["seconds"] == 1.0);
+    let best = held.and_then(|step| step["offered_per_s"].as_u64());
     assert_eq!(
         (ladder["max_rate_within_slo"].as_u64(), code),
         (best, Some(if best.is_some() { 0 } else { 7 }))
     );
     assert!(!steps.is_empty() && best < Some(900), "four commands in 5 ms are 800 a second: {ladder}");
+    let diff = bench(&turn, "bench diff bench-results bench-results -o json");
+    assert_eq!(diff["figures"][0]["b"].as_f64(), best.map(|rate| rate as f64));
     assert!(page(&turn).contains("Latency against throughput"));
+}
+
+#[test]
+fn a_workload_file_gets_stages_by_kind_a_plan_and_a_gate() {
+    let turn = Cluster::init("bench-file", 3);
+    let file = r#"
+        keys = 100
+        value_bytes = { "10..100" = 9, "1KiB" = 1 }
+        bursts = { factor = 2, length = "100ms", every = "1s" }
+        setup = "FT.CREATE ${prefix}index PREFIX 1 ${prefix} SCHEMA text TEXT"
+        preload = "HSET ${key} text ${text}"
+        scripts.note = "return redis.call('HSET', KEYS[1], 'note', ARGV[1])"
+        operations = [
+            { name = "note", command = "EVALSHA ${script:note} 1 ${key} ${value}", skew = 1.2 },
+            { name = "find", command = "FT.SEARCH ${prefix}index ${word} NOCONTENT" },
+            { name = "get", command = "HGET ${key} text" },
+        ]"#;
+    std::fs::write(turn.dir.join("app.toml"), file).expect("the file");
+    let run = "bench --nodes 1 --workload app.toml -c 2 -P 1 --rate 100 -t 3s --warm-up 0 -o json";
+    let report = bench(&turn, &format!("{run} --results a"));
+    let stages = Vec::from_iter(report["stages"].as_array().expect("stages").iter().map(|it| &it["stage"]));
+    assert!(["read", "search", "script"].iter().all(|name| stages.contains(&&json!(name))), "{stages:?}");
+    assert_eq!((kinds(&report), &report["errors"]), (vec!["find", "get", "note"], &json!(0)));
+
+    let plan = bench(&turn, "plan --nodes 3 --workload app.toml --rate 50 -o json");
+    assert_eq!(
+        (&plan["predicted_per_s"], plan["remarks"].as_array().map(Vec::len)),
+        (&json!(100.0), Some(2))
+    );
+
+    std::fs::write(turn.dir.join("app.toml"), file.replace("HGET", "HGETT")).expect("the file");
+    let (code, broken) = run_bench(&turn, &format!("{run} --results b --slo find:p50=1m"));
+    let failed = ["find", "get"].map(|name| &broken["operations"][name]["errors"]);
+    assert_eq!((code, failed), (Some(7), [&json!(0), &broken["errors"]]));
+    let code = |flags: &str| quorate_in(&turn.dir, format!("bench diff a b {flags}")).run().0;
+    assert_eq!(["", "--any-workload", "--any-workload --threshold 1000%"].map(code), [2, 0, 7].map(Some));
 }
 
 /// If the report of a leaderless protocol has latencies by stage, the wait for the quorum must be one of the

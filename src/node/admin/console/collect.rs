@@ -151,7 +151,7 @@ pub(super) fn summary(
         evidence: facts.convicted.iter().map(|proof| (id(proof.node), proof.kind.clone())).collect(),
         writes: commands.all.writes,
         reads: commands.all.reads,
-        stages: Stage::ALL.map(stage).into(),
+        stages: Stage::OF_WRITES.map(stage).into(),
         classes: classes.into_iter().map(|name| class(figures, commands, name)).collect(),
         replicas,
     }

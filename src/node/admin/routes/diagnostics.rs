@@ -87,7 +87,7 @@ pub(super) fn sample(context: &Context) -> Response {
     let sample = json!({
         "boot": context.status.facts().boot, "time": now.as_secs_f64(), "events": events_after(now.saturating_sub(EVENTS_WITHIN)),
         "cpu_seconds": cpu_seconds(), "resident_bytes": env::resident_bytes(),
-        "stages": Value::from_iter(Stage::names().map(stage)),
+        "stages": Value::from_iter(Stage::all().map(Stage::name).map(stage)),
         "stages_age": context.status.uptime().as_secs_f64() - context.board.total("quorate_uptime_seconds"),
         "round_trips": Value::from_iter(peers.map(|peer| (peer, own.total("quorate_peer_rtt_seconds", &[("peer", peer)])))),
         "role": context.status.facts().role, "threads": context.status.threads.read(context.status.uptime()),

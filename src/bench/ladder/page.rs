@@ -1,13 +1,13 @@
 //! The HTML report of `bench --ladder`, which raises the request rate in steps until it misses a latency
 //! objective.
 
+use super::{Ladder, LadderRun, Step};
 use crate::chart::{Axis, Chart};
-use crate::ladder::{Ladder, LadderRun, Step};
 use crate::page::{document, escape_all, summary, table};
 use crate::units::grouped;
 use quick_xml::escape::escape;
 
-pub(super) fn ladder_page(ladder: &Ladder) -> String {
+pub(crate) fn ladder_page(ladder: &Ladder) -> String {
     let lead = match ladder.cluster.max_rate_within_slo {
         Some(rate) => format!("{} commands per second within {}", grouped(rate as f64), ladder.slo),
         None => format!("No rate meets {}", ladder.slo),
