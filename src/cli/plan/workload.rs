@@ -11,9 +11,12 @@ use quorate_bench::cli::Rate;
 use quorate_bench::units::grouped;
 use quorate_sim::ProtocolName;
 use quorate_sim::capacity::Setup;
+use serde_json::Value;
 
 /// All of them run the writes and only the leader runs the reads, which tells the two costs apart.
 const NODES: usize = 3;
+/// Errors are cheap, so an operation that fails more often than this would seem to cost too little.
+const FAILURES_ONE_IN: u64 = 10;
 /// The costs are given as multiples of that of an execution, which a calibration may have fitted as 0.
 const EXECUTION_US_MIN: f64 = 0.05;
 
@@ -64,9 +67,14 @@ pub(super) fn resolve(args: &mut PlanArgs, model: &mut Model, output: Output) ->
 
 fn measure(choice: &Choice, keys: u64, value_bytes: Option<usize>) -> Result<Run, Failure> {
     let size = value_bytes.map_or(String::new(), |bytes| format!(" -d {bytes}"));
-    let flags = format!("--nodes {NODES} --keys {keys}{size} --arrivals even --slo max=24h");
+    let flags = format!("--nodes {NODES} --keys {keys}{size} --arrivals even");
     let run = Run::of(flags, &["-t", "5s", "--workload", &choice.source].map(AsRef::as_ref))?;
-    match run.report["slo"]["missed"].as_str().or(run.report["preload"]["error"].as_str()) {
+    let fails = |(name, operation): (&String, &Value)| {
+        let count = |field: &str| operation[field].as_u64().unwrap_or(0);
+        (count("succeeded") < FAILURES_ONE_IN * count("errors")).then(|| format!("{name} fails"))
+    };
+    let failing = run.report["operations"].as_object().and_then(|all| all.iter().find_map(fails));
+    match run.report["preload"]["error"].as_str().or(failing.as_deref()) {
         Some(why) => Err(Failure::new(
             Exit::ServerError,
             format!("the workload cannot be measured ({why}); `quorate bench --workload` shows its errors"),

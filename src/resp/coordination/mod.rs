@@ -353,3 +353,36 @@ pub fn unnamed(command: Command<'_>) -> Command<'_> {
         None => command,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_message_that_is_not_a_pipelines_may_mean_a_wait() {
+        let message =
+            |verb, extra, body: &[u8]| Message { extra, body, ..Message::new(verb, Id::default()) }.encode();
+        let enqueue = |kind| {
+            let part = Part {
+                priority: 0,
+                timeout_ms: 0,
+                kind,
+                groups: &[],
+                locks: &[],
+                commands: &[],
+                program: &[],
+                amount: 0,
+            };
+            message(Verb::Enqueue, &[], &part.encode())
+        };
+        let ordered =
+            [message(Verb::Forget, &[], &[]), enqueue(PartKind::Pipeline), message(Verb::Commit, b"id", &[])]
+                .concat();
+        assert!(has_only_pipelines(&ordered));
+        for other in
+            [enqueue(PartKind::Exclusive), message(Verb::Commit, &[], &[]), message(Verb::Resume, &[], &[])]
+        {
+            assert!(!has_only_pipelines(&[&ordered[..], &other].concat()));
+        }
+    }
+}
