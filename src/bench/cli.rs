@@ -12,7 +12,7 @@ use super::generator::{Observer, Phase};
 use super::ladder::{Announce, CONFIRMATION_STEPS_MAX};
 use super::limit::node::{self, NodeOptions};
 use super::objective::Objective;
-use super::plan::{DURATION_MAX, Distribution, Plan, Preload};
+use super::plan::{DURATION_MAX, Distribution, Plan, Preload, YCSB_SKEW};
 use super::proxy::{Shape, profile};
 use super::report::SloReport;
 use super::run::{self, AsNative, Options, Outcome, Target};
@@ -24,7 +24,7 @@ use crate::history::HistoryRecorder;
 use crate::run::faults::Faults;
 use crate::units::grouped;
 use crate::workload::choice::{Choice, operation_names};
-use crate::workload::keys::{YCSB_SKEW, parse_skew};
+use crate::workload::keys::parse_skew;
 use crate::workload::mix::Mix;
 use crate::workload::script::Script;
 use clap::Args;
@@ -622,6 +622,12 @@ impl Observer for Progress {
             self.bar.set_prefix(format!("{} keys", grouped(total as f64)));
         }
         self.bar.set_position(done * 1000 / total);
+    }
+
+    fn indexing(&mut self, share: f64) {
+        self.bar.reset();
+        self.bar.set_message(format!("{}indexing", self.turn));
+        self.bar.set_position((share * 1e3) as u64);
     }
 
     fn is_interrupted(&self) -> bool {

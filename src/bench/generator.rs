@@ -68,6 +68,8 @@ pub(crate) trait Observer {
     fn progress(&mut self, thousandths: u64, per_second: u64);
     /// Before the first phase: `done` of `total` keys are preloaded.
     fn preloading(&mut self, _done: u64, _total: u64) {}
+    /// After the preload: this share of an index is built.
+    fn indexing(&mut self, _share: f64) {}
     /// Whether the user wants to stop. It is called at least once per tick.
     fn is_interrupted(&self) -> bool {
         false

@@ -48,8 +48,10 @@ mod ladder;
 mod merge;
 mod nodes;
 mod objective;
+mod outcomes;
 mod saved;
 mod schedule;
+mod steps;
 mod team;
 mod upkeep;
 

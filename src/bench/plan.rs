@@ -1,6 +1,5 @@
 //! Describes a load: open or closed loop, connections and commands.
 
-use crate::workload::keys::{SKEW_MAX, YCSB_SKEW};
 use std::time::Duration;
 
 /// The distribution from which keys are drawn.
@@ -62,6 +61,10 @@ pub(crate) struct Plan {
 pub const CONNECTIONS_MAX: usize = 65_536;
 /// The maximum number of commands in flight per connection.
 pub const IN_FLIGHT_MAX: usize = 65_536;
+/// The skew that YCSB uses.
+pub const YCSB_SKEW: f64 = 0.99;
+/// With this skew, one key already gets 99.9 % of the commands.
+pub const SKEW_MAX: f64 = 10.0;
 /// The longest measured time.
 pub const DURATION_MAX: Duration = Duration::from_hours(24);
 /// The maximum size of a value in bytes.

@@ -3,7 +3,7 @@
 //!
 //! It can also record *pauses*: periods in which no command succeeded.
 
-use crate::report::{Latency, Outcomes};
+use crate::outcomes::Outcomes;
 use crate::workload::mix::Kind;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::V2DeflateSerializer;
@@ -208,7 +208,7 @@ impl Recorder {
     }
 
     /// The latencies of at most `count` consecutive parts of the run, each of whole seconds.
-    pub(super) fn parts(&self, count: usize) -> impl Iterator<Item = Latency> {
+    pub(super) fn parts(&self, count: usize) -> impl Iterator<Item = Histogram<u64>> {
         // Late replies may have added an interval after the measured time.
         let seconds = (self.ticks.len() / TICKS_AN_INTERVAL).max(1);
         let count = count.min(seconds);
@@ -216,7 +216,7 @@ impl Recorder {
         for (second, (_, nanos)) in self.intervals.iter().enumerate() {
             parts[second.min(seconds - 1) * count / seconds].add(nanos).expect("equal bounds");
         }
-        parts.into_iter().filter(|nanos| !nanos.is_empty()).map(|nanos| Latency::of(&nanos))
+        parts.into_iter().filter(|nanos| !nanos.is_empty())
     }
 
     /// Returns the timeline, oldest point first.
@@ -323,7 +323,7 @@ mod tests {
 
     #[test]
     fn the_last_part_of_a_run_has_the_late_replies() {
-        let highest = Vec::from_iter(recorded().parts(10).map(|part| (part.max / 1e3).round()));
+        let highest = Vec::from_iter(recorded().parts(10).map(|part| (part.max() as f64 / 1e6).round()));
         assert!(highest.len() == 2 && highest[0] == 10.0 && 89_000.0 < highest[1], "{highest:?}");
     }
 

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 pub use super::nodes::StageReport;
+pub use super::outcomes::Outcomes;
 pub use super::schedule::FaultReport;
 
 /// The result of a run.
@@ -144,44 +145,6 @@ pub struct OperationReport {
     /// How they have ended.
     #[serde(flatten)]
     pub outcomes: Outcomes,
-}
-
-/// How many operations have ended in each way.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq, Eq)]
-#[serde(default)]
-pub struct Outcomes {
-    /// Without an error.
-    pub succeeded: u64,
-    /// With an error, and without an effect.
-    pub errors: u64,
-    /// With an unknown outcome.
-    pub indeterminate: u64,
-}
-
-impl Outcomes {
-    /// Fast errors are not in the latencies, so at most one command in this many may fail.
-    const FAILURES_ONE_IN: u64 = 1000;
-
-    pub(super) fn failed(self) -> u64 {
-        self.errors.saturating_add(self.indeterminate)
-    }
-    pub(super) fn total(self) -> u64 {
-        self.succeeded.saturating_add(self.failed())
-    }
-    pub(super) fn has_too_many_failures(self) -> bool {
-        self.total() < self.failed().saturating_mul(Outcomes::FAILURES_ONE_IN)
-    }
-    pub(super) fn failures_text(self) -> String {
-        format!("{} of {} failed", grouped(self.failed() as f64), grouped(self.total() as f64))
-    }
-}
-
-impl std::ops::AddAssign for Outcomes {
-    fn add_assign(&mut self, more: Outcomes) {
-        self.succeeded = self.succeeded.saturating_add(more.succeeded);
-        self.errors = self.errors.saturating_add(more.errors);
-        self.indeterminate = self.indeterminate.saturating_add(more.indeterminate);
-    }
 }
 
 /// The run of a uniform twin.
@@ -578,7 +541,7 @@ impl Report {
         }
     }
 
-    fn fault_rows(&self, rows: &mut Vec<(&str, String)>) {
+    fn fault_rows(&self, rows: &mut Vec<(&'static str, String)>) {
         if let Some(recovery) = self.recovery_ms {
             let scope =
                 if self.topology.is_some_and(|t| 1 < t.busy_groups) { " in every busy group" } else { "" };
@@ -605,14 +568,17 @@ impl Report {
         for (text, count) in &self.error_texts {
             rows.push(("", format!("{count} x {text}")));
         }
-        for (name, standstills) in [("disk", self.disk_standstills), ("CPU steal", self.core_standstills)] {
-            if let Some(HostStalls { count: count @ 1.., total_ms, longest_ms }) = standstills {
-                rows.push((
-                    name,
-                    format!("stalled {count} x, {total_ms} ms in total, longest {longest_ms} ms"),
-                ));
-            }
-        }
+        rows.extend(self.stall_rows());
+    }
+
+    /// The rows about stalls of the host, if there were any.
+    pub(super) fn stall_rows(&self) -> impl Iterator<Item = (&'static str, String)> {
+        [("disk", self.disk_standstills), ("CPU steal", self.core_standstills)].into_iter().filter_map(
+            |(name, stalls)| {
+                let HostStalls { count, total_ms, longest_ms } = stalls.filter(|it| 0 < it.count)?;
+                Some((name, format!("stalled {count} x, {total_ms} ms in total, longest {longest_ms} ms")))
+            },
+        )
     }
 
     pub(super) fn machine(&self) -> String {

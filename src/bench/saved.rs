@@ -1,10 +1,10 @@
 //! The files of a result directory: writes them, and reads them back for `bench diff` and `bench merge`.
 
 use super::error::LoadError;
-use super::ladder::LadderRun;
 use super::page::page;
 use super::record::{Recorder, histogram};
 use super::report::Report;
+use super::steps::LadderRun;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::Deserializer;

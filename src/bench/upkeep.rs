@@ -3,6 +3,7 @@
 
 use crate::connection::{auth_command, command};
 use crate::error::{GenerateError, LoadError};
+use crate::generator::Observer;
 use crate::node_info::Session;
 use crate::plan::Plan;
 use crate::workload::script::{Script, Values};
@@ -10,9 +11,11 @@ use quorate_core::base::Prng;
 use quorate_resp::read::{self, Kind};
 use quorate_runtime::http::client::Access;
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const REPLY_WITHIN: Duration = Duration::from_secs(60);
+/// An index that gains nothing for this long is not waited for.
+const INDEX_STUCK_AFTER: Duration = Duration::from_secs(30);
 /// The number of searches from which the recall is measured.
 const QUERIES: usize = 100;
 const RETRIES_MAX: usize = 50;
@@ -31,6 +34,13 @@ fn strings(mut reply: &[u8]) -> Vec<&[u8]> {
         .filter(|item| matches!(item.kind, Kind::Bulk | Kind::Status))
         .map(|item| item.bytes)
         .collect()
+}
+
+/// The number that follows `name` in a reply.
+fn field(mut reply: &[u8], name: &str) -> Option<f64> {
+    let mut items =
+        std::iter::from_fn(|| read::item(&mut reply)).skip_while(|item| item.bytes != name.as_bytes());
+    str::from_utf8(items.nth(1)?.bytes).ok()?.parse().ok()
 }
 
 fn failed(what: &str) -> impl Fn(io::Error) -> LoadError {
@@ -102,6 +112,28 @@ impl<'a> Upkeep<'a> {
                     return Err(failed("set the workload up")(error));
                 }
                 _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until this server has built the workload's indexes. A load that began earlier would measure
+    /// their construction, and slow it down.
+    pub fn await_indexes(&mut self, observer: &mut dyn Observer) -> io::Result<()> {
+        let (indexes, prefix) =
+            (self.session.call(&command(&[b"FT._LIST"]))?, self.plan.key_prefix.as_bytes());
+        for index in strings(&indexes).into_iter().filter(|name| name.starts_with(prefix)) {
+            let (mut best, mut since) = (0.0, Instant::now());
+            while best < 1.0 && since.elapsed() < INDEX_STUCK_AFTER && !observer.is_interrupted() {
+                let info = self.session.call(&command(&[b"FT.INFO", index]))?;
+                let pending = field(&info, "vectors_pending").unwrap_or(0.0);
+                let keys = self.plan.keys as f64;
+                let share = field(&info, "percent_indexed").unwrap_or(1.0) * keys / (keys + pending);
+                if best < share {
+                    (best, since) = (share, Instant::now());
+                }
+                observer.indexing(share);
+                std::thread::sleep(Duration::from_millis(if share < 1.0 { 100 } else { 0 }));
             }
         }
         Ok(())

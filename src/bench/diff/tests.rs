@@ -1,3 +1,5 @@
+//! Tests `bench diff` on results with known figures.
+
 use super::*;
 use crate::data_dir::Place;
 use crate::saved::tests::write_run;

@@ -15,11 +15,12 @@ use super::generator::Observer;
 use super::machine::{Host, core_round_trip_ns};
 use super::objective::Objective;
 use super::plan::Plan;
-use super::report::{CpuPerOperation, Latency, Report, RoundTrip, operation_rows};
+use super::report::{Latency, Report, RoundTrip, operation_rows};
 use super::run::{AsNative, Options, Outcome, Testbed};
-use crate::units::{duration, grouped, percent_change};
+use super::steps::{LadderRun, Step};
+use crate::units::{grouped, percent_change};
 use quorate_core::base::Arrange;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use std::time::Duration;
 
 /// By default a confirmation lasts as long as this many steps.
@@ -55,7 +56,7 @@ pub(super) struct Ladder {
     pub setup: Vec<(&'static str, String)>,
     #[serde(skip)]
     pub objective: Objective,
-    /// The rows with the latencies at the highest rate.
+    /// The rows with the latencies at the rate that has held, or else of the last run.
     #[serde(skip)]
     latency_rows: Vec<(&'static str, String)>,
 }
@@ -67,43 +68,13 @@ pub(super) struct Goal {
     pub confirmation: Option<Duration>,
 }
 
-/// The steps of one ladder.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct LadderRun {
-    /// The rate that has held in a confirmation, if one has.
-    pub max_rate_within_slo: Option<u64>,
-    pub closed_loop_per_s: f64,
-    /// The steps and confirmations, in the order in which they ran.
-    pub steps: Vec<Step>,
-    /// The latencies in consecutive parts of the confirmation that has held.
-    #[serde(default)]
-    pub parts_latency_us: Vec<Latency>,
-    /// The snapshots that the nodes took meanwhile; `None` unless they were observed to take writes.
-    pub snapshots: Option<usize>,
-}
-
-/// The result of one open-loop load at a fixed rate.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Step {
-    pub seconds: f64,
-    pub is_confirmation: bool,
-    pub offered_per_s: u64,
-    pub achieved_per_s: f64,
-    pub latency_us: Latency,
-    pub cpu_us_per_op: CpuPerOperation,
-    pub within_slo: bool,
-    /// Why it missed the objective.
-    pub missed: Option<String>,
-}
-
 /// An observer that is also told the name of each load as it begins, for the progress bar.
 pub(super) trait Announce: Observer {
     fn announce(&mut self, name: &str);
 }
 
 /// Runs the ladder on the cluster, and on the uniform twin and the hardware baseline if the options call for
-/// them. Also returns the cluster's run at the rate that has held, or else its closed loop.
+/// them. Also returns the cluster's run at the rate that has held, or else its last run.
 pub(super) fn run(
     options: &Options,
     goal: &Goal,
@@ -114,8 +85,8 @@ pub(super) fn run(
     let before = core_round_trip_ns();
     let mut climb_on = |name, goal: &Goal, start: &dyn Fn(&dyn Observer) -> Result<Testbed, LoadError>| {
         let testbed = start(progress)?;
-        let (run, warnings) = (LadderRun::default(), Vec::new());
-        Climber { testbed, name, goal, progress, as_native, run, warnings }.climb()
+        Climber { testbed, name, goal, progress, as_native, run: LadderRun::default(), last_missed: None }
+            .climb()
     };
     let (cluster, report, best) = climb_on("", goal, &|observer| Testbed::start(options, observer))?;
     let twin = options.uniform_twin();
@@ -133,7 +104,8 @@ pub(super) fn run(
     setup.extend(best.measured.recorder.details.thread_rows());
     let Report { protocol, nodes, workload, host, command, .. } = report;
     let (slo, objective) = (goal.objective.to_string(), goal.objective.clone());
-    let mut latency_rows = vec![("latency", best.report.latency_us.to_text())];
+    let rate = grouped(best.report.offered_per_s.unwrap_or(0) as f64);
+    let mut latency_rows = vec![("latency", format!("at {rate}/s: {}", best.report.latency_us.to_text()))];
     latency_rows.extend(operation_rows(&best.report.operations));
     latency_rows.push(("CPU/command", best.report.cpu_us_per_op.to_text()));
     latency_rows.extend(best.report.stage_row());
@@ -163,8 +135,7 @@ struct Climber<'a> {
     progress: &'a mut dyn Announce,
     as_native: AsNative,
     run: LadderRun,
-    /// The warnings of the last failed load, which shows best whether the generator was the bottleneck.
-    warnings: Vec<String>,
+    last_missed: Option<Outcome>,
 }
 
 impl Climber<'_> {
@@ -173,8 +144,8 @@ impl Climber<'_> {
         let plan = self.testbed.plan().clone();
         self.progress.announce(&format!("{}closed loop", self.name));
         let first = Plan { rate: None, warm_up: plan.warm_up * FIRST_WARM_UP_FACTOR, ..plan.clone() };
-        let mut best = self.testbed.load(&first, self.progress, None, self.as_native)?;
-        let report = best.report.clone();
+        let (report, mut best) =
+            (self.testbed.load(&first, self.progress, None, self.as_native)?.report, None);
         self.run.closed_loop_per_s = report.achieved_per_s;
         let passes = &mut |rate| Ok(self.load(rate, plan.duration, false)?.is_some());
         if let Some(highest) = search::climb(report.achieved_per_s, passes)? {
@@ -187,15 +158,20 @@ impl Climber<'_> {
                     length *= EXTENSION_FACTOR;
                     held = self.load(rate, length, true)?;
                 }
-                Ok(held.map(|outcome| best = outcome).is_some())
+                best = held;
+                Ok(best.is_some())
             })?;
         }
-        if self.run.max_rate_within_slo.is_some() {
-            self.run.parts_latency_us = best.measured.recorder.parts(PARTS).collect();
-            self.run.snapshots = snapshots(&best);
-        }
-        if best.measured.recorder.details.warnings().is_empty() {
-            best.measured.recorder.details.gaps = self.warnings;
+        let Some(mut best) = best else {
+            return Ok((self.run, report, self.last_missed.expect("some load has missed the objective")));
+        };
+        self.run.parts_latency_us =
+            best.measured.recorder.parts(PARTS).map(|nanos| Latency::of(&nanos)).collect();
+        self.run.snapshots = snapshots(&best);
+        // The last failed load shows best whether the generator was the bottleneck.
+        let details = &mut best.measured.recorder.details;
+        if let Some(missed) = self.last_missed.filter(|_| details.warnings().is_empty()) {
+            details.gaps = missed.measured.recorder.details.warnings();
         }
         Ok((self.run, report, best))
     }
@@ -213,11 +189,10 @@ impl Climber<'_> {
         let outcome = self.testbed.load(&plan, self.progress, None, self.as_native)?;
         let (Outcome { report, measured, .. }, seconds) = (&outcome, length.as_secs_f64());
         let missed = self.goal.objective.missed(report, seconds, measured.succeeded);
+        let missed = missed
+            .map(|why| report.stall_rows().fold(why, |why, (name, text)| format!("{why}; {name} {text}")));
         let (within_slo, Report { achieved_per_s, latency_us, cpu_us_per_op, .. }) =
             (missed.is_none(), report);
-        if !within_slo {
-            self.warnings = measured.recorder.details.warnings();
-        }
         self.run.steps.push(Step {
             seconds,
             is_confirmation,
@@ -228,7 +203,11 @@ impl Climber<'_> {
             within_slo,
             missed,
         });
-        Ok(within_slo.then_some(outcome))
+        if within_slo {
+            return Ok(Some(outcome));
+        }
+        self.last_missed = Some(outcome);
+        Ok(None)
     }
 }
 
@@ -236,79 +215,12 @@ fn snapshots(outcome: &Outcome) -> Option<usize> {
     outcome.measured.recorder.details.snapshots()
 }
 
-impl LadderRun {
-    /// The last load at each rate, by rising rate.
-    pub fn curve(&self) -> Vec<&Step> {
-        let mut steps: Vec<&Step> = self.steps.iter().rev().collect();
-        steps.arrange_by_key(|step| step.offered_per_s);
-        steps.dedup_by_key(|step| step.offered_per_s);
-        steps
-    }
-
-    fn rates(&self, within_slo: bool) -> impl Iterator<Item = u64> {
-        self.steps.iter().filter(move |step| step.within_slo == within_slo).map(|step| step.offered_per_s)
-    }
-
-    /// The range in which the true limit may lie: from the rate that has held to the next that has failed,
-    /// or to the highest that has passed a step.
-    pub fn limit_range(&self) -> [u64; 2] {
-        let held = self.max_rate_within_slo.unwrap_or(0);
-        let next = self.rates(false).filter(|rate| held < *rate).min();
-        [held, self.rates(true).chain(next).fold(held, u64::max)]
-    }
-
-    /// The rows that say how far the highest rate can be trusted.
-    fn confidence_rows(&self) -> Vec<(&'static str, String)> {
-        let (Some(passed), Some(last)) = (self.rates(true).max(), self.steps.last()) else {
-            return Vec::new();
-        };
-        let passed = format!("a short step passed at {}/s", grouped(passed as f64));
-        if self.max_rate_within_slo.is_none() {
-            return vec![("spread", format!("{passed}, but no rate held for {} s", last.seconds))];
-        }
-        let snapshots = match self.snapshots {
-            Some(0) => "; no node took a snapshot, so use a longer --confirm".into(),
-            Some(count) => format!(", in which the nodes took {count} snapshots"),
-            None => String::new(),
-        };
-        let range = |figure: fn(&Latency) -> f64| {
-            let all = || self.parts_latency_us.iter().map(figure);
-            format!("{} to {}", duration(all().fold(f64::MAX, f64::min)), duration(all().fold(0.0, f64::max)))
-        };
-        let (count, p50, p999) = (self.parts_latency_us.len(), range(|it| it.p50), range(|it| it.p999));
-        vec![
-            ("confirmed", format!("for {} s{snapshots}", last.seconds)),
-            ("spread", format!("{passed}; in {count} parts of the confirmation, p50 {p50}, p99.9 {p999}")),
-        ]
-    }
-
-    fn limit_text(&self) -> String {
-        let closed = format!("a closed loop reached {}/s", grouped(self.closed_loop_per_s));
-        match self.max_rate_within_slo {
-            Some(rate) => format!("{}/s; {closed}", grouped(rate as f64)),
-            None => format!("no rate met the objective; {closed}"),
-        }
-    }
-}
-
-impl Step {
-    pub const COLUMNS: [&str; 7] = ["offered/s", "achieved/s", "seconds", "p50", "p99", "p99.9", "verdict"];
-
-    pub fn cells(&self) -> Vec<String> {
-        let rates = [self.offered_per_s as f64, self.achieved_per_s].map(grouped);
-        let [p50, _, p99, p999, _] = self.latency_us.cells();
-        let times = [self.seconds.to_string(), p50, p99, p999];
-        let verdict = self.missed.as_ref().map_or("met".to_string(), |why| format!("missed: {why}"));
-        rates.into_iter().chain(times).chain([verdict]).collect()
-    }
-}
-
 impl Ladder {
     /// The outcome, as rows with names.
     pub fn result_rows(&self) -> Vec<(&'static str, String)> {
         let mut rows = vec![("objective", self.slo.clone()), ("highest rate", self.cluster.limit_text())];
         rows.extend(self.cluster.confidence_rows());
-        rows.extend(self.cluster.max_rate_within_slo.into_iter().flat_map(|_| self.latency_rows.clone()));
+        rows.extend_from_slice(&self.latency_rows);
         rows.extend(self.baseline.as_ref().map(|climb| ("baseline", climb.limit_text())));
         if let Some(twin) = &self.uniform_twin {
             rows.push(("uniform twin", twin.limit_text()));

@@ -21,7 +21,7 @@ use super::machine::{self, Host};
 use super::plan::{IN_FLIGHT_MAX, Plan, Preload};
 use super::proxy::Shape;
 use super::readback::read_back;
-use super::report::{Latency, Moment, OperationReport, Report, RoundTrip, TopologyReport, Twin};
+use super::report::{Latency, Moment, OperationReport, Preloaded, Report, RoundTrip, TopologyReport, Twin};
 use super::topology::Topology;
 use super::workload::Workload;
 use super::{injector, schedule};
@@ -229,6 +229,49 @@ impl Testbed {
         &mut self,
         plan: &Plan,
         observer: &mut dyn Observer,
+        history: Option<&mut dyn HistoryRecorder>,
+        as_native: AsNative,
+    ) -> Result<Outcome, LoadError> {
+        let has_setup = self.options.script.as_ref().is_some_and(|script| !script.setup.is_empty());
+        let preloaded =
+            if self.preload && has_setup { self.preload_and_index(plan, observer)? } else { None };
+        let mut outcome = self.measure(plan, observer, history, as_native)?;
+        outcome.report.preload = outcome.report.preload.or(preloaded);
+        Ok(outcome)
+    }
+
+    /// Runs a script's preload, and waits until every server has indexed the keys.
+    fn preload_and_index(
+        &mut self,
+        plan: &Plan,
+        observer: &mut dyn Observer,
+    ) -> Result<Option<Preloaded>, LoadError> {
+        let infixes = self.options.topology.infixes();
+        let (setup, Testbed { options, system, .. }) = (self.next_setup(&infixes), self);
+        let user = options.user.as_deref();
+        let setup = Setup { script: options.script.as_ref(), user, start: Some(&|| false), ..setup };
+        let servers = (&system.endpoints[..], system.tls(&options.access));
+        let measured = generate(
+            (options, setup, plan),
+            own_driver()?.as_mut(),
+            servers,
+            KilledAt::default(),
+            observer,
+            None,
+        )?;
+        for endpoint in system.all.chunks(1) {
+            // A server that is down or has no search has no index to wait for.
+            if let Ok(mut server) = Upkeep::open(endpoint, user, plan, &options.access) {
+                let _ = server.await_indexes(observer);
+            }
+        }
+        Ok(measured.preloaded)
+    }
+
+    fn measure(
+        &mut self,
+        plan: &Plan,
+        observer: &mut dyn Observer,
         mut history: Option<&mut dyn HistoryRecorder>,
         as_native: AsNative,
     ) -> Result<Outcome, LoadError> {
@@ -327,7 +370,7 @@ fn generate(
     };
     let alone =
         |setup| generator::generate_with(setup, driver, plan, endpoints, killed_at, observer, history);
-    if !options.team.is_used() {
+    if !options.team.is_used() || setup.start.is_some() {
         return Ok(alone(setup)?);
     }
     let preloaded =

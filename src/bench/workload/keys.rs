@@ -1,13 +1,10 @@
 //! [`Keys`] draws the numbers of keys. Their *skew* is the exponent of a Zipf distribution, and 0 is uniform.
 
+use crate::plan::{SKEW_MAX, YCSB_SKEW};
 use quorate_core::base::Prng;
 use rand_core::{Infallible, TryRng};
 use rand_distr::{Distribution, Zipf};
 
-/// The skew that YCSB uses.
-pub(crate) const YCSB_SKEW: f64 = 0.99;
-/// With this skew, one key already gets 99.9 % of the commands.
-pub(crate) const SKEW_MAX: f64 = 10.0;
 /// A prime above any number of keys, so that multiplying by it permutes them.
 const SCATTER: u128 = 0x9e37_79b9_7f4a_7c55;
 

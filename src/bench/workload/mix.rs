@@ -5,7 +5,8 @@
 //! cluster, and sends runs of writes to one region. Its *uniform twin* has the same operations on uniformly
 //! drawn keys.
 
-use super::keys::{Keys, YCSB_SKEW};
+use super::keys::Keys;
+use crate::plan::YCSB_SKEW;
 use quorate_core::base::Prng;
 use std::collections::{BTreeSet, VecDeque};
 

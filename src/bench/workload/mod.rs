@@ -504,7 +504,7 @@ mod tests {
 
     #[test]
     fn zipf_prefers_few_keys_and_uniform_none() {
-        for (skew, least, most) in [(keys::YCSB_SKEW, 1_000, 2_000), (0.0, 10, 60)] {
+        for (skew, least, most) in [(crate::plan::YCSB_SKEW, 1_000, 2_000), (0.0, 10, 60)] {
             let mut counts: HashMap<String, u32> = HashMap::new();
             for command in draw(&plan(skew, 100), 10_000) {
                 *counts.entry(command).or_default() += 1;

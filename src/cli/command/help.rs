@@ -46,12 +46,12 @@ const GROUPS: &[(&str, &str, &str)] = &[
     (
         "bench",
         "Workload",
-        "workload reads value-bytes keys distribution preload relaxed-order read-mode seed",
+        "workload reads value-bytes keys distribution skew preload relaxed-order read-mode seed",
     ),
     (
         "bench",
         "Load",
-        "rate arrivals connections in-flight pipeline spread warm-up duration ladder threads agents agent-token",
+        "rate arrivals connections in-flight pipeline spread warm-up duration ladder confirm threads agents agent-token",
     ),
     ("bench", "Faults", "kill-leader-at fault silent-nodes delay-leader attack"),
     ("bench", "Checks and results", "slo check limit verify results no-results"),

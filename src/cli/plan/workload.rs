@@ -88,7 +88,7 @@ fn fit(load: &mut Load, run: &Run, model: &mut Model) -> Result<(), Failure> {
     let (Load { keys, value_bytes, reads, .. }, calibration) = (*load, &mut model.calibration);
     calibration.cpu_us.execution = calibration.cpu_us.execution.max(EXECUTION_US_MIN);
     let plain =
-        Setup { keys, value_bytes, reads, ..Setup::new(ProtocolName::Raft, NODES) }.predict(calibration);
+        Setup { keys, value_bytes, reads, ..Setup::new(ProtocolName::default(), NODES) }.predict(calibration);
     let all_us = run.number("/cpu_us_per_op/nodes")?;
     let cores = (0..NODES).map(|node| run.number(&format!("/by_node/{node}/cpu_cores")));
     let cores = cores.collect::<Result<Vec<_>, _>>()?;
