@@ -15,6 +15,8 @@ use std::time::Duration;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// Shorter stalls are not counted.
 const STALL_MIN: Duration = Duration::from_millis(50);
+/// Less stolen time is not worth a line in the report.
+const STOLEN_PERCENT_MIN: u64 = 2;
 /// The field indexes of completed reads, writes, discards and flushes, and of requests in flight.
 const COMPLETED_FIELDS: [usize; 4] = [0, 4, 11, 15];
 const IN_FLIGHT_FIELD: usize = 8;
@@ -31,6 +33,9 @@ pub struct HostStalls {
     pub total_ms: u64,
     /// The duration of the longest, in milliseconds.
     pub longest_ms: u64,
+    /// For cores: the percentage of their time that the hypervisor has taken, in pauses of any length.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stolen_percent: Option<u64>,
 }
 
 impl HostStalls {
@@ -55,13 +60,28 @@ impl HostStalls {
     /// again, so a stall appears as a jump between two samples.
     fn of_cores(samples: Samples) -> HostStalls {
         let (mut all, mut before) = (HostStalls::default(), Vec::new());
-        for (_, stat) in samples {
+        let (mut ticks, mut available) = (0, Duration::ZERO);
+        for (at, stat) in samples {
             let stolen = stolen_ticks(&stat);
-            let most = stolen.iter().zip(&before).map(|(now, before)| now.saturating_sub(*before)).max();
-            all.add(STOLEN_TICK * most.unwrap_or(0) as u32);
+            let gained = stolen.iter().zip(&before).map(|(now, before)| now.saturating_sub(*before));
+            all.add(STOLEN_TICK * gained.clone().max().unwrap_or(0) as u32);
+            (ticks, available) = (ticks + gained.sum::<u64>(), at * stolen.len() as u32);
             before = stolen;
         }
-        all
+        let stolen_percent =
+            (100 * ticks * STOLEN_TICK.as_millis() as u64).checked_div(available.as_millis() as u64);
+        HostStalls { stolen_percent, ..all }
+    }
+
+    /// Describes the stalls, unless they are too few to matter.
+    pub(super) fn to_text(self) -> Option<String> {
+        let HostStalls { count, total_ms, longest_ms, stolen_percent } = self;
+        let stolen = stolen_percent
+            .filter(|it| STOLEN_PERCENT_MIN <= *it)
+            .map(|it| format!("took {it} % of the time"));
+        let stalls = (0 < count)
+            .then(|| format!("stalled {count} x, {total_ms} ms in total, longest {longest_ms} ms"));
+        stolen.into_iter().chain(stalls).reduce(|stolen, stalls| format!("{stolen}, and {stalls}"))
     }
 
     fn add(&mut self, span: Duration) {
@@ -153,7 +173,10 @@ mod tests {
     #[test]
     fn a_disk_that_completes_no_request_stalls_even_at_the_end_of_the_load() {
         let samples = [&[(5, 2); 6][..], &[(7, 0)], &[(7, 1); 4]].concat();
-        assert_eq!(disk_stalls(&samples), HostStalls { count: 2, total_ms: 160, longest_ms: 100 });
+        assert_eq!(
+            disk_stalls(&samples),
+            HostStalls { count: 2, total_ms: 160, longest_ms: 100, stolen_percent: None }
+        );
     }
 
     #[test]
@@ -163,7 +186,9 @@ mod tests {
             let line = |name, ticks| format!("{name} 1 2 3 4 5 6 7 {ticks} 0 0\n");
             line("cpu ", one + other) + &line("cpu0", one) + &line("cpu1", other) + "intr 1 2 3 4 5 6 7 8\n"
         };
-        let found = HostStalls::of_cores(&mut stolen.into_iter().map(|ticks| (Duration::ZERO, stat(ticks))));
-        assert_eq!(found, HostStalls { count: 2, total_ms: 150, longest_ms: 100 });
+        let found =
+            HostStalls::of_cores(&mut (1..).map(|at| Duration::from_millis(200 * at)).zip(stolen.map(stat)));
+        assert_eq!(found, HostStalls { count: 2, total_ms: 150, longest_ms: 100, stolen_percent: Some(16) });
+        assert_eq!(HostStalls { count: 0, ..found }.to_text().unwrap(), "took 16 % of the time");
     }
 }

@@ -573,12 +573,8 @@ impl Report {
 
     /// The rows about stalls of the host, if there were any.
     pub(super) fn stall_rows(&self) -> impl Iterator<Item = (&'static str, String)> {
-        [("disk", self.disk_standstills), ("CPU steal", self.core_standstills)].into_iter().filter_map(
-            |(name, stalls)| {
-                let HostStalls { count, total_ms, longest_ms } = stalls.filter(|it| 0 < it.count)?;
-                Some((name, format!("stalled {count} x, {total_ms} ms in total, longest {longest_ms} ms")))
-            },
-        )
+        let all = [("disk", self.disk_standstills), ("CPU steal", self.core_standstills)];
+        all.into_iter().filter_map(|(name, stalls)| Some((name, stalls?.to_text()?)))
     }
 
     pub(super) fn machine(&self) -> String {

@@ -54,19 +54,17 @@ pub(super) fn explain(nodes: &[Node]) -> Vec<Finding> {
         for &(node, own @ [p99, _], mean, count) in &all {
             // `Replicate` is timed by the leader, and is as slow as its followers.
             let others = all.iter().filter(|other| other.0 != node && stage != Stage::Replicate);
+            // Only the nodes with clients run their reads.
+            let others = others.filter(|other| stage < Stage::Read || count <= RARE * other.3);
             let compare = |at: usize| {
                 Some((PERCENTILES[at], own[at], median(others.clone().map(|it| it.1[at]).collect())?))
             };
             if let Some((percentile, us, usual)) =
                 (0..PERCENTILES.len()).filter_map(compare).find(|it| stands_out(it.1, it.2))
             {
-                let cause = if matches!(stage, Stage::Append | Stage::Sync | Stage::ColdRead) {
-                    "disk"
-                } else {
-                    "CPU and its share of the load"
-                };
+                let cause = cause(nodes.iter().find(|it| it.id == node), stage, p99);
                 let text = format!(
-                    "node {node}, stage {name}: p{percentile} {} against {} on the others; check its {cause}",
+                    "node {node}, stage {name}: p{percentile} {} against {} on the others; {cause}",
                     duration(us),
                     duration(usual)
                 );
@@ -86,6 +84,18 @@ pub(super) fn explain(nodes: &[Node]) -> Vec<Finding> {
     findings.arrange_by(|a, b| b.cost.total_cmp(&a.cost));
     findings.truncate(FINDINGS_MAX);
     if findings.is_empty() { longest.into_iter().collect() } else { findings }
+}
+
+/// What to suspect if a node's stage is slow, with this p99 in microseconds.
+fn cause(node: Option<&Node>, stage: Stage, p99: f64) -> String {
+    let kinds =
+        [Stage::Search, Stage::Script].into_iter().filter(|_| matches!(stage, Stage::Apply | Stage::Read));
+    let timed = kinds.filter_map(|kind| Some((kind, quantile(&node?.stages[kind as usize].total(), 0.99))));
+    match timed.filter(|(_, us)| p99 < 2.0 * us).max_by(|a, b| a.1.total_cmp(&b.1)) {
+        Some((kind, us)) => format!("its stage {} has p99 {}", kind.name(), duration(us)),
+        None if matches!(stage, Stage::Append | Stage::Sync | Stage::ColdRead) => "check its disk".into(),
+        None => "check its CPU and its share of the load".into(),
+    }
 }
 
 /// Returns a finding for each link whose median round trip stands out against that of the fastest link.
@@ -124,6 +134,22 @@ fn slow_links(nodes: &[Node]) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_store_that_is_slow_because_of_searches_names_them() {
+        let mut nodes = [1, 2].map(|id| Node { id, ..Node::default() });
+        let times = [
+            (0, Stage::Apply, 40, 1000),
+            (0, Stage::Search, 50, 1000),
+            (1, Stage::Apply, 1, 1000),
+            (1, Stage::Search, 1, 2),
+        ];
+        for (node, stage, ms, count) in times {
+            nodes[node].stages[stage as usize].intervals.push((0.0..1.0, vec![ms * 1_000_000, count]));
+        }
+        let [finding] = &explain(&nodes)[..] else { panic!("one finding") };
+        assert!(finding.stage == Stage::Apply && finding.text.contains("its stage search has p99"));
+    }
 
     #[test]
     fn a_rare_stage_does_not_explain_the_tail() {

@@ -61,7 +61,7 @@ pub(crate) struct Operation {
 
 impl Operation {
     fn has_value(&self) -> bool {
-        self.command.iter().flatten().any(|segment| *segment == Segment::Value)
+        has_value(&self.command)
     }
 
     /// The name of its command.
@@ -101,6 +101,10 @@ pub(crate) struct Values<'a> {
     pub key: u64,
     pub value: &'a [u8],
     pub random: u64,
+}
+
+fn has_value(command: &Template) -> bool {
+    command.iter().flatten().any(|segment| *segment == Segment::Value)
 }
 
 fn check_keys(table: &Table, known: &str) -> Result<(), String> {
@@ -290,7 +294,7 @@ impl Script {
     /// Whether the load's single size applies to any value.
     pub fn follows_value_bytes(&self) -> bool {
         let has_own = |it: &Operation| it.sizes.is_some();
-        let is_overridden = self.preload.is_none()
+        let is_overridden = !self.preload.as_ref().is_some_and(has_value)
             && self.operations.iter().any(has_own)
             && self.operations.iter().filter(|it| it.has_value()).all(has_own);
         !is_overridden && !self.sizes.as_ref().is_some_and(Sizes::varies)
@@ -426,6 +430,11 @@ mod tests {
             Outline { read_share: 0.75, write_bytes: 200, burst_factor: 4.0, is_plain: true }
         );
         assert_eq!((script.value_sizes(7), parse("").unwrap().value_sizes(7)), ((200, true), (7, false)));
+        let own =
+            "preload = 'SET ${key} 1'\n[[operations]]\ncommand = 'APPEND ${key} ${value}'\nvalue_bytes = 1";
+        assert!(
+            !Script::parse(own).unwrap().follows_value_bytes() && parse(own).unwrap().follows_value_bytes()
+        );
         assert!(!Script::find("memories").unwrap().outline(7).is_plain);
         assert_eq!(parse("# a note").unwrap().digest, parse("").unwrap().digest);
         assert_ne!(script.digest, parse("").unwrap().digest);
