@@ -5,6 +5,7 @@ import json
 import os
 import queue
 import random
+import re
 import socket
 import subprocess
 import tempfile
@@ -20,6 +21,8 @@ LOOPBACK = "127.0.0.1"
 # Below the ports of `quorate bench`, and below the ephemeral range, so that no connection takes the port of a stopped node.
 # The offset avoids the ports of the Rust tests, which use the same step.
 PORTS = range(10_020, 19_000, 250)
+# A node's cluster port is this far above its client port. That of `init` lies outside the reserved block, among other programs' ports.
+CLUSTER_PORT_OFFSET = 50
 _port_turns = itertools.count(random.randrange(len(PORTS)))
 _reservations: queue.SimpleQueue[socket.socket] = queue.SimpleQueue()
 
@@ -231,6 +234,9 @@ class LocalCluster:
 
     def _start(self, node: dict[str, Any]) -> Node:
         port, admin_port = (int(node[address].rpartition(":")[2]) for address in ("client", "admin"))
+        config = self.config(node["id"])
+        text = re.sub(r"(?m)^cluster_port = \d+$", f"cluster_port = {port + CLUSTER_PORT_OFFSET}", config.read_text(encoding="utf-8"))
+        config.write_text(text, encoding="utf-8")
         return Node(node["id"], port, admin_port, self.dir / f"node-{node['id']}", self._spawn(node["id"]))
 
     def _spawn(self, node_id: int) -> Child:

@@ -9,7 +9,7 @@ import uuid
 from pathlib import Path
 
 import pytest
-from local_cluster import LaunchError, Sandbox, wait_for
+from local_cluster import CLUSTER_PORT_OFFSET, LaunchError, Sandbox, wait_for
 from test_sentinel import CLIENTS, INSTALLED, USER, Cluster, box
 
 __all__ = ["box"]
@@ -76,5 +76,5 @@ def test_clients_go_on_after_a_kill_a_resize_and_an_added_node(box: Sandbox, siz
         added = cluster.join()
         cluster.ctl("members", "add", "--member", cluster.config(added.id))
         cluster.ctl("groups", "rebalance")
-        wait_for("the new node to lead", lambda: added.port + 10_000 in leaders(cluster)[0] or None)
+        wait_for("the new node to lead", lambda: added.port + CLUSTER_PORT_OFFSET in leaders(cluster)[0] or None)
         check(cluster, "after an added node")
