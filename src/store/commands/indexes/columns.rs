@@ -1,7 +1,8 @@
 //! [`Columns`]: the structures of a search index that find documents by their values.
 //!
 //! A *cell* is the encoded value of one field of one document, and a *slot* is a document's number in the
-//! index. The columns are derived from the cells, so a saved index omits them.
+//! index. The columns are derived from the cells. A saved index has only their dictionaries, which take long to
+//! fill.
 
 use super::Budget;
 use super::cost::Sizes;
@@ -210,8 +211,11 @@ impl Columns {
             self.count_text(slot, old, false, budget);
         }
         for field in &changed {
-            self.count(slot, *field, cell(old, *field), false, budget);
-            self.count(slot, *field, cell(new, *field), true, budget);
+            for (cell, is_member) in [(cell(old, *field), false), (cell(new, *field), true)] {
+                if let Value::Terms(terms) = self.count(slot, *field, cell, is_member, budget) {
+                    self.count_terms(slot, *field, terms, if is_member { 1 } else { -1 }, budget);
+                }
+            }
         }
         if has_new_text && !new.is_empty() {
             *lengths = self.count_text(slot, new, true, budget);
@@ -224,10 +228,28 @@ impl Columns {
         self.bytes = self.bytes + new.len() - old.len();
     }
 
-    /// Adds one cell to its field's column if `is_member`, and otherwise removes it.
-    fn count(&mut self, slot: u32, field: usize, cell: &[u8], is_member: bool, budget: &mut Budget) {
+    /// Like `link` for a new document, which the dictionaries already have. `length` is its weighted number of
+    /// words.
+    pub fn restore(&mut self, slot: u32, data: &[u8], length: u32) {
+        for field in 0..self.all.len() {
+            self.count(slot, field, cell(data, field), true, &mut Budget::unlimited());
+        }
+        self.count_length(slot, length, true);
+        self.bytes += data.len();
+    }
+
+    /// Adds one cell to its field's column if `is_member`, and otherwise removes it, but leaves the dictionary
+    /// alone. Returns the cell's value.
+    fn count<'c>(
+        &mut self,
+        slot: u32,
+        field: usize,
+        cell: &'c [u8],
+        is_member: bool,
+        budget: &mut Budget,
+    ) -> Value<'c> {
         if cell.is_empty() {
-            return;
+            return Value::Missing;
         }
         let (value, sign) = (Value::of(cell), if is_member { 1 } else { -1 });
         self.sizes.count(field, value, sign);
@@ -250,20 +272,21 @@ impl Columns {
                 }
                 budget.spend(200 * numbers.len());
             }
-            Value::Terms(terms) => self.count_terms(slot, field, terms, sign, budget),
-            Value::Missing | Value::Null | Value::Vector => {}
+            Value::Terms(terms) if self.schema.fields[field].has("SORTABLE") => {
+                let first = self.first(field, terms).expect("a sortable field keeps its first string");
+                let key =
+                    if self.schema.ignores_case(field, false) { fold_case(&first, false) } else { first };
+                self.bytes = self.bytes.wrapping_add_signed(sign * (36 + key.len() as isize));
+                let added = set_ordered(&mut self.all[field].texts, (key, slot), is_member);
+                self.ordered = self.ordered.wrapping_add_signed(added);
+            }
+            Value::Terms(_) | Value::Missing | Value::Null | Value::Vector => {}
         }
+        value
     }
 
-    /// Adds (`sign` 1) or removes (-1) a cell's sort key and postings.
+    /// Adds (`sign` 1) or removes (-1) a cell's postings.
     fn count_terms(&mut self, slot: u32, field: usize, terms: Terms<'_>, sign: isize, budget: &mut Budget) {
-        if self.schema.fields[field].has("SORTABLE") {
-            let first = self.first(field, terms).expect("a sortable field keeps its first string");
-            let key = if self.schema.ignores_case(field, false) { fold_case(&first, false) } else { first };
-            self.bytes = self.bytes.wrapping_add_signed(sign * (36 + key.len() as isize));
-            let added = set_ordered(&mut self.all[field].texts, (key, slot), 0 < sign);
-            self.ordered = self.ordered.wrapping_add_signed(added);
-        }
         let (counted, field_and_stemming) = (terms.counted(), (field, self.schema.stemming(field).is_some()));
         let dictionary = self.dictionary_mut(field);
         dictionary.prefetch(counted.iter().map(|(id, _)| *id));
@@ -288,13 +311,17 @@ impl Columns {
             self.text.set_impact(term, slot, *frequency, is_member);
             highest = highest.max(u32::try_from(*frequency).unwrap_or(u32::MAX));
         }
+        self.count_length(slot, length, is_member);
+        budget.spend(100 * terms.len());
+        [length, highest]
+    }
+
+    fn count_length(&mut self, slot: u32, length: u32, is_member: bool) {
         let (sign, class) = (if is_member { 1 } else { -1 }, self.by_length.entry(length).or_default());
         set(class, slot, is_member);
         if class.is_empty() {
             self.by_length.remove(&length);
         }
         self.length = self.length.wrapping_add_signed(sign * i64::from(length));
-        budget.spend(100 * terms.len());
-        [length, highest]
     }
 }

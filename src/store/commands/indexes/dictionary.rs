@@ -25,7 +25,7 @@ const ID_BYTES: usize = 36 + 16;
 /// A word or a tag.
 pub(super) type Term = Arc<[u8]>;
 
-/// The part of a term that a saved index stores.
+/// The text of a term, and its stem.
 #[derive(Clone, Default)]
 pub(super) struct Word {
     /// `None` for an unused id.
@@ -36,28 +36,28 @@ pub(super) struct Word {
 
 /// The document lists of one term.
 #[derive(Clone, Default)]
-struct Lists {
+pub(super) struct Lists {
     /// The number of words that have this term as their stem.
-    stemmed: u32,
-    is_stopword: bool,
+    pub stemmed: u32,
+    pub is_stopword: bool,
     /// Whether the term needs its own list of impacts. Otherwise its postings in `Dictionary::scored_field`
     /// serve as that list, because they hold the same documents.
-    has_own_impacts: bool,
+    pub has_own_impacts: bool,
     /// Sorted by field.
-    uses: SmallVec<[Use; 1]>,
+    pub uses: SmallVec<[Use; 1]>,
     /// Indexed by `Form`.
-    impacts: [Option<Box<ImpactLists>>; 2],
+    pub impacts: [Option<Box<ImpactLists>>; 2],
 }
 
 /// A term in one field.
 #[derive(Clone, Default)]
-struct Use {
-    field: u16,
-    is_stemmed: bool,
+pub(super) struct Use {
+    pub field: u16,
+    pub is_stemmed: bool,
     /// How often the term occurs in the field as a word.
-    occurrences: u64,
+    pub occurrences: u64,
     /// The documents that have the term as a stem. Without stemming, a word is its own stem.
-    postings: Postings,
+    pub postings: Postings,
 }
 
 impl Lists {
@@ -87,7 +87,8 @@ pub(crate) struct Dictionary {
     /// The text and the stem of each id.
     pub(super) words: Pages<Word>,
     /// The lists of each id, in pages of `LISTS_PER_PAGE`, so that growing does not pause the shard either.
-    lists: Vec<Vec<Lists>>,
+    /// The image of an index that is being saved shares the pages until they change.
+    pub(super) lists: Vec<Arc<Vec<Lists>>>,
     /// All ids are below this.
     pub(super) end: u32,
     /// The ids below `end` that can be reused.
@@ -127,7 +128,10 @@ impl Dictionary {
 
     /// Measures the next page in rotation, and the pages that have new terms.
     #[cold]
-    fn measure(&mut self) {
+    pub(super) fn measure(&mut self) {
+        if self.lists.is_empty() {
+            return;
+        }
         let next_page = (self.changes / CHANGES_PER_MEASUREMENT) as usize % self.lists.len();
         let unmeasured = self.page_bytes.len().saturating_sub(1)..self.lists.len();
         self.page_bytes.resize(self.lists.len(), 0);
@@ -150,16 +154,16 @@ impl Dictionary {
         &self.lists[id as usize / LISTS_PER_PAGE][id as usize % LISTS_PER_PAGE]
     }
     #[inline]
-    fn lists_mut(&mut self, id: u32) -> &mut Lists {
-        &mut self.lists[id as usize / LISTS_PER_PAGE][id as usize % LISTS_PER_PAGE]
+    pub(super) fn lists_mut(&mut self, id: u32) -> &mut Lists {
+        &mut Arc::make_mut(&mut self.lists[id as usize / LISTS_PER_PAGE])[id as usize % LISTS_PER_PAGE]
     }
     /// Extends `lists` to hold this id.
     fn reserve(&mut self, id: u32) {
         while self.end <= id {
             if (self.end as usize).is_multiple_of(LISTS_PER_PAGE) {
-                self.lists.push(Vec::new());
+                self.lists.push(Arc::default());
             }
-            self.lists[self.end as usize / LISTS_PER_PAGE].push(Lists::default());
+            Arc::make_mut(&mut self.lists[self.end as usize / LISTS_PER_PAGE]).push(Lists::default());
             self.end += 1;
         }
     }

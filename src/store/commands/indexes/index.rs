@@ -7,7 +7,7 @@
 //! index, which the scan then only has to verify.
 
 use super::Budget;
-use super::account::{Account, Cost};
+use super::account::{Account, Cost, hashed};
 use super::columns::Columns;
 use super::containment::contain;
 use super::dictionary::Dictionary;
@@ -22,6 +22,7 @@ use crate::commands::views::json;
 use crate::table::Table;
 use crate::table::changes::Change;
 use crate::table::record::Record;
+use hashbrown::HashTable;
 use quorate_core::base::Stamp;
 use quorate_learn::nearest::Pages;
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
@@ -75,6 +76,9 @@ pub(crate) struct Index {
     pub next_bucket: usize,
     /// The adopted documents that the scan has not yet found in the records.
     pub unverified: Slots,
+    /// The slots that the documents had when they were loaded, by a hash of their keys. The scans look up every
+    /// key, which costs `slots` several times the cache misses. Emptied once they have ended.
+    pub loaded_slots: HashTable<u32>,
     /// Whether a panic has emptied the index since the scan last checked.
     pub has_restarted: bool,
     /// Whether deleted vectors must be erased before the index is saved again.
@@ -145,6 +149,7 @@ impl Index {
             deadlines: BTreeSet::new(),
             next_bucket: 0,
             unverified: Slots::new(),
+            loaded_slots: HashTable::new(),
             has_restarted: false,
             must_erase: false,
             is_new: true,
@@ -284,7 +289,10 @@ impl Index {
     /// The slot of the document that was read from an equal record. `record` may be a stub whose value is on
     /// disk.
     pub fn slot_of_equal(&self, record: &Record) -> Option<u32> {
-        let slot = *self.slots.get(record.key())?;
+        let key = record.key();
+        let is_it = |slot: &u32| self.document(*slot).is_some_and(|document| *document.key == *key);
+        let loaded = (!self.loaded_slots.is_empty()).then(|| self.loaded_slots.find(hashed(key)[0], is_it));
+        let slot = *loaded.flatten().or_else(|| self.slots.get(key))?;
         (fingerprint(record) == self.document(slot).map(|document| document.fingerprint)).then_some(slot)
     }
 
@@ -300,7 +308,9 @@ impl Index {
         };
         budget.spend(1000);
         self.unverified.remove(slot);
-        self.set_deadline(record);
+        if self.document(slot).is_some_and(|document| document.deadline != record.deadline()) {
+            self.set_deadline(record);
+        }
     }
 
     /// Whether the scan has passed the key. Otherwise its changes can wait for the scan.
@@ -453,6 +463,11 @@ impl Index {
             old.as_ref().map_or((&[][..], [0; 2]), |old| (&old.data, [old.length, old.highest]));
         self.columns.link(slot, [data, &new.data], &mut lengths, budget);
         [new.length, new.highest] = lengths;
+        self.insert(slot, new);
+    }
+
+    /// Stores a document that the columns have.
+    fn insert(&mut self, slot: u32, new: Document) {
         self.deadlines.extend((new.deadline != Stamp::ZERO).then(|| (new.deadline, new.key.clone())));
         self.slots.insert(new.key.clone(), slot);
         (self.key_bytes, self.slot_end) = (self.key_bytes + new.key.len(), self.slot_end.max(slot + 1));
@@ -460,14 +475,21 @@ impl Index {
         self.documents.get_mut(slot)[0] = Some(new);
     }
 
-    /// Fills the next slot of an index that is being loaded.
-    pub fn restore(&mut self, document: Option<Document>) {
-        match document {
-            Some(document) => self.put(self.slot_end, None, document, &mut Budget::unlimited()),
-            None => {
-                self.free.push(self.slot_end);
-                self.slot_end += 1;
-            }
+    /// Fills the next slot of an index that is being loaded. `has_lists` says whether the dictionaries already
+    /// have the document. `loaded_slots` must have space for it.
+    pub fn restore(&mut self, document: Option<Document>, has_lists: bool) {
+        let slot = self.slot_end;
+        let Some(document) = document else {
+            self.free.push(slot);
+            self.slot_end += 1;
+            return;
+        };
+        self.loaded_slots.insert_unique(hashed(&document.key)[0], slot, |_| unreachable!("it has space"));
+        if has_lists {
+            self.columns.restore(slot, &document.data, document.length);
+            self.insert(slot, document);
+        } else {
+            self.put(slot, None, document, &mut Budget::unlimited());
         }
     }
 

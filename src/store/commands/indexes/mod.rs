@@ -367,11 +367,13 @@ impl Search {
             && self.refresh(table, now, budget)
             && self.is_building
             && self.hold == IndexHold::None
-            && self.scan_accounts(table, Pass::ExactCharges, budget)
         {
-            self.is_building = !self.build(table, now, None, budget);
+            // Searches wait for the contents, which then have the exact charges of most documents.
+            self.is_building = !(self.build(table, now, None, budget)
+                && self.scan_accounts(table, Pass::ExactCharges, budget));
             self.limit_growth(table, budget.spent);
             if !self.is_building {
+                self.indexes.values_mut().for_each(|index| index.loaded_slots = Default::default());
                 self.count_resident();
             }
         }

@@ -5,6 +5,7 @@ use crate::table::prefetch::word;
 use roaring::RoaringBitmap;
 use smallvec::SmallVec;
 use std::borrow::Cow;
+use std::sync::Arc;
 
 pub(super) type Slots = RoaringBitmap;
 
@@ -18,7 +19,8 @@ const DENSE_MIN: u64 = 4096;
 pub(crate) enum Postings {
     /// A sorted list.
     Few(SmallVec<[u32; 4]>),
-    Many(Box<Slots>),
+    /// Shared with the image of an index that is being saved.
+    Many(Arc<Slots>),
 }
 
 impl Default for Postings {
@@ -101,12 +103,12 @@ impl Postings {
                     _ => {}
                 }
                 if FEW_MAX < slots.len() {
-                    *self = Postings::Many(Box::new(self.slots().into_owned()));
+                    *self = Postings::Many(Arc::new(self.slots().into_owned()));
                 }
             }
-            Postings::Many(slots) if is_member => add(slots, slot),
+            Postings::Many(slots) if is_member => add(Arc::make_mut(slots), slot),
             Postings::Many(slots) => {
-                slots.remove(slot);
+                Arc::make_mut(slots).remove(slot);
                 if slots.len() < FEW_MAX as u64 / 4 {
                     *self = Postings::Few(slots.iter().collect());
                 }

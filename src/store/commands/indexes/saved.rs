@@ -3,32 +3,38 @@
 //!
 //! ```text
 //! file         frame... ; each is  length u32 · bytes · checksum 16, and the last is empty. A checksum covers the one before it.
-//! its bytes    QUOINDX1 · slot u64 · definition · dictionary of all texts · for each field its dictionary or vectors · documents
-//! dictionary   count u32 · (0, or the length plus 1 as u32 · text · the stem's id plus 1 as u32)...
+//! its bytes    QUOINDX2 · slot u64 · definition · dictionary of all texts · of each tag field · vectors of each vector field ·
+//!              (distinct words u64 · all words u64) of each field · documents
+//! dictionary   count u32 · (0, or the length plus 1 as u32 · text · the stem's id plus 1 as u32 · lists)...
+//! lists        has own impacts u8 · count u32 · (field u32 · is stemmed u8 · occurrences u64 · postings)... · impacts · impacts
+//! impacts      0, or 1 · postings · count u32 · (frequency u64 · postings)...
+//! postings     0 · count u32 · slot u32..., or 1 · length u32 · a bitmap in Roaring's portable format
 //! vectors      count u32 · the entry's row plus 1 as u32 · (state u8 · [slot u32] · [code] · [for each layer: count u32 · row u32...])...
-//! documents    count u32 · (0, or 1 · key · cells · deadline u64 · fingerprint 16 · charge u32 · work u32)...
+//! documents    count u32 · (0, or 1 · key · cells · deadline u64 · fingerprint 16 · charge u32 · work u32 · words u32 · highest u32)...
 //! ```
 //! The `slot u64` is the log position of the index. A `slot u32` is a document's number, and a `code` is its
-//! quantised vector.
+//! quantised vector. `QUOINDX1` lacks the lists and the numbers of words, which are then counted from the cells.
 //!
 //! Change the magic whenever the same record would be indexed differently.
 
 use super::account::Cost;
 use super::containment::contain;
 use super::definition::schema_of;
-use super::dictionary::{Dictionary, Word};
+use super::dictionary::{Dictionary, Lists, Use, Word};
 use super::document::Document;
 use super::index::Index;
-use super::postings::add;
+use super::postings::{ImpactLists, Postings, Slots, add};
 use super::schema::{Schema, VectorOptions};
 use super::vectors::{Layout, Vectors};
 use bytes::BufMut;
+use hashbrown::HashTable;
 use quorate_core::base::{Slot, Stamp};
 use quorate_learn::nearest::{Graph, Pages};
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-const MAGIC: &[u8; 8] = b"QUOINDX1";
+const MAGIC: &[u8; 8] = b"QUOINDX2";
+const MAGIC_WITHOUT_LISTS: &[u8; 8] = b"QUOINDX1";
 const FRAME_BYTES: usize = 256 << 10;
 
 /// The bits of a vector row's state: the row holds a document's vector, is linked in the HNSW graph, or still
@@ -44,10 +50,18 @@ pub type IndexId = [u8; 16];
 /// that is done.
 pub struct IndexImage {
     schema: Arc<Schema>,
-    /// The words of each dictionary, and its number of ids. The dictionary of all `TEXT` fields comes first.
-    dictionaries: Vec<(Pages<Word>, u32)>,
+    /// The dictionary of all `TEXT` fields comes first.
+    dictionaries: Vec<DictionaryImage>,
     vectors: Vec<Layout>,
+    /// `Column::word_count` and `Column::length` of each field.
+    word_counts: Vec<[u64; 2]>,
     documents: (Pages<Option<Document>>, u32),
+}
+
+struct DictionaryImage {
+    words: Pages<Word>,
+    lists: Vec<Arc<Vec<Lists>>>,
+    end: u32,
 }
 
 /// An index that was read from a file.
@@ -96,6 +110,44 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend(bytes);
 }
 
+fn put_postings(out: &mut Vec<u8>, postings: &Postings) -> io::Result<()> {
+    match postings {
+        Postings::Few(slots) => {
+            out.push(0);
+            out.put_u32_le(slots.len() as u32);
+            slots.iter().for_each(|slot| out.put_u32_le(*slot));
+            Ok(())
+        }
+        Postings::Many(slots) => {
+            out.push(1);
+            out.put_u32_le(slots.serialized_size() as u32);
+            slots.serialize_into(out)
+        }
+    }
+}
+
+fn put_lists(out: &mut Vec<u8>, lists: &Lists) -> io::Result<()> {
+    out.push(lists.has_own_impacts.into());
+    out.put_u32_le(lists.uses.len() as u32);
+    for Use { field, is_stemmed, occurrences, postings } in &lists.uses {
+        out.put_u32_le((*field).into());
+        out.push((*is_stemmed).into());
+        out.put_u64_le(*occurrences);
+        put_postings(out, postings)?;
+    }
+    for impacts in &lists.impacts {
+        out.push(impacts.is_some().into());
+        let Some(ImpactLists { all, frequent }) = impacts.as_deref() else { continue };
+        put_postings(out, all)?;
+        out.put_u32_le(frequent.len() as u32);
+        for (frequency, postings) in frequent {
+            out.put_u64_le(*frequency);
+            put_postings(out, postings)?;
+        }
+    }
+    Ok(())
+}
+
 impl IndexImage {
     pub(super) fn of(index: &Index) -> IndexImage {
         let tags = index.columns.all.iter().filter_map(|column| column.tags.as_deref());
@@ -104,9 +156,10 @@ impl IndexImage {
             dictionaries: [&index.columns.text]
                 .into_iter()
                 .chain(tags)
-                .map(|it| (it.words.clone(), it.end))
+                .map(|it| DictionaryImage { words: it.words.clone(), lists: it.lists.clone(), end: it.end })
                 .collect(),
             vectors: index.all_vectors().map(Vectors::saved_layout).collect(),
+            word_counts: index.columns.all.iter().map(|it| [it.word_count as u64, it.length]).collect(),
             documents: (index.documents.clone(), index.slot_end),
         }
     }
@@ -120,28 +173,34 @@ impl IndexImage {
     pub fn write(&self, slot: Slot, out: &mut dyn Write) -> io::Result<()> {
         let out = &mut Writer { out, bytes: [*MAGIC, slot.0.to_le_bytes()].concat(), checksum: [0; 16] };
         put_bytes(out.item()?, &self.schema.definition);
-        for (words, end) in &self.dictionaries {
+        for DictionaryImage { words, lists, end } in &self.dictionaries {
             out.item()?.put_u32_le(*end);
-            for id in 0..*end {
+            for (id, lists) in (0..).zip(lists.iter().flat_map(|page| page.iter())) {
                 let (out, Word { text, stem }) =
                     (out.item()?, words.get(id).map(|it| it[0].clone()).unwrap_or_default());
                 out.put_u32_le(text.as_ref().map_or(0, |text| text.len() as u32 + 1));
                 if let Some(text) = text {
                     out.extend(&*text);
                     out.put_u32_le(stem.map_or(0, |stem| stem + 1));
+                    put_lists(out, lists)?;
                 }
             }
         }
         self.vectors.iter().try_for_each(|layout| write_vectors(layout, out))?;
+        for count in self.word_counts.as_flattened() {
+            out.item()?.put_u64_le(*count);
+        }
         out.item()?.put_u32_le(self.documents.1);
         for slot in 0..self.documents.1 {
             let (out, document) = (out.item()?, self.documents.0.get(slot).and_then(|it| it[0].as_ref()));
             out.push(document.is_some().into());
-            if let Some(Document { key, data, deadline, fingerprint, cost, .. }) = document {
+            if let Some(Document { key, data, deadline, fingerprint, cost, length, highest }) = document {
                 [key, data].into_iter().for_each(|bytes| put_bytes(out, bytes));
                 out.put_u64_le(deadline.0);
                 out.extend(fingerprint);
-                [cost.bytes, cost.work].into_iter().for_each(|number| out.put_u32_le(number));
+                [cost.bytes, cost.work, *length, *highest]
+                    .into_iter()
+                    .for_each(|number| out.put_u32_le(number));
             }
         }
         let len = out.item()?.len();
@@ -193,6 +252,7 @@ struct Reader<'a> {
     bytes: Vec<u8>,
     at: usize,
     checksum: [u8; 16],
+    has_lists: bool,
 }
 
 fn invalid(why: &str) -> io::Error {
@@ -235,6 +295,40 @@ impl Reader<'_> {
         self.array().map(u32::from_le_bytes)
     }
 
+    fn long_number(&mut self) -> io::Result<u64> {
+        self.array().map(u64::from_le_bytes)
+    }
+
+    fn flag(&mut self) -> io::Result<bool> {
+        Ok(self.array()? == [1])
+    }
+
+    fn postings(&mut self) -> io::Result<Postings> {
+        let (is_bitmap, len) = (self.flag()?, self.number()? as usize);
+        Ok(if is_bitmap {
+            Postings::Many(Arc::new(Slots::deserialize_from(self.take(len)?)?))
+        } else {
+            Postings::Few(self.take(4 * len)?.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect())
+        })
+    }
+
+    fn lists(&mut self, lists: &mut Lists) -> io::Result<()> {
+        lists.has_own_impacts = self.flag()?;
+        for _ in 0..self.number()? {
+            let (field, is_stemmed, occurrences) = (self.number()? as u16, self.flag()?, self.long_number()?);
+            lists.uses.push(Use { field, is_stemmed, occurrences, postings: self.postings()? });
+        }
+        for impacts in &mut lists.impacts {
+            if self.flag()? {
+                let all = self.postings()?;
+                let frequent = (0..self.number()?).map(|_| Ok((self.long_number()?, self.postings()?)));
+                *impacts =
+                    Some(Box::new(ImpactLists { all, frequent: frequent.collect::<io::Result<_>>()? }));
+            }
+        }
+        Ok(())
+    }
+
     fn bytes(&mut self) -> io::Result<Arc<[u8]>> {
         let len = self.number()?;
         Ok(self.take(len as usize)?.into())
@@ -248,8 +342,13 @@ impl Reader<'_> {
                 }
                 None => Word::default(),
             };
+            let has_lists = self.has_lists && word.text.is_some();
             dictionary.restore(id, word, &|word| schema.is_stopword(word));
+            if has_lists {
+                self.lists(dictionary.lists_mut(id))?;
+            }
         }
+        dictionary.measure();
         Ok(())
     }
 
@@ -286,16 +385,19 @@ impl Reader<'_> {
 
     fn document(&mut self) -> io::Result<Option<Document>> {
         let [1] = self.array()? else { return Ok(None) };
-        let (key, data, deadline) = (self.bytes()?, self.bytes()?, Stamp(u64::from_le_bytes(self.array()?)));
+        let (key, data, deadline) = (self.bytes()?, self.bytes()?, Stamp(self.long_number()?));
         let (fingerprint, cost) = (self.array()?, Cost { bytes: self.number()?, work: self.number()? });
-        Ok(Some(Document { key, data, deadline, fingerprint, cost, length: 0, highest: 0 }))
+        let [length, highest] = if self.has_lists { [self.number()?, self.number()?] } else { [0; 2] };
+        Ok(Some(Document { key, data, deadline, fingerprint, cost, length, highest }))
     }
 
     fn index(&mut self) -> io::Result<SavedIndex> {
-        if self.array()? != *MAGIC {
-            return Err(invalid("it has another format"));
-        }
-        let slot = Slot(u64::from_le_bytes(self.array()?));
+        self.has_lists = match &self.array()? {
+            MAGIC => true,
+            MAGIC_WITHOUT_LISTS => false,
+            _ => return Err(invalid("it has another format")),
+        };
+        let slot = Slot(self.long_number()?);
         let schema =
             Arc::new(schema_of(&self.bytes()?).ok_or_else(|| invalid("it has an invalid definition"))?);
         let mut index = Box::new(Index::new(0, schema.clone(), None));
@@ -306,8 +408,15 @@ impl Reader<'_> {
         for vectors in index.all_vectors_mut() {
             *vectors = self.vectors(vectors.options)?;
         }
-        for _ in 0..self.number()? {
-            index.restore(self.document()?);
+        if self.has_lists {
+            for column in &mut index.columns.all {
+                (column.word_count, column.length) = (self.long_number()? as usize, self.long_number()?);
+            }
+        }
+        let count = self.number()?;
+        index.loaded_slots = HashTable::with_capacity(count as usize);
+        for _ in 0..count {
+            index.restore(self.document()?, self.has_lists);
         }
         if self.at < self.bytes.len() || self.frame()? != 0 {
             return Err(invalid("it is too long"));
@@ -320,13 +429,13 @@ impl SavedIndex {
     /// Checks the next frame of a file, and returns its length. The last frame has length 0. `checksum`
     /// begins as zeros.
     pub fn verify_frame(file: &mut dyn Read, checksum: &mut [u8; 16]) -> io::Result<usize> {
-        let mut reader = Reader { file, bytes: Vec::new(), at: 0, checksum: *checksum };
+        let mut reader = Reader { file, bytes: Vec::new(), at: 0, checksum: *checksum, has_lists: false };
         reader.frame().inspect(|_| *checksum = reader.checksum)
     }
 
     /// Reads and checks what [`IndexImage::write`] has written. It takes long, so call it on another thread.
     pub fn read(file: &mut dyn Read) -> io::Result<SavedIndex> {
-        let mut reader = Reader { file, bytes: Vec::new(), at: 0, checksum: [0; 16] };
+        let mut reader = Reader { file, bytes: Vec::new(), at: 0, checksum: [0; 16], has_lists: false };
         contain(|| reader.index()).unwrap_or_else(|| Err(invalid("it is inconsistent")))
     }
 }

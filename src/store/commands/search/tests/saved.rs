@@ -5,7 +5,7 @@ use super::{ask, blob, keyspace, store_with};
 use crate::commands::search::BatchKind;
 use crate::tests::transactions::{batch_of, restore, snapshot};
 use crate::{IndexHold, SavedIndex, Store};
-use quorate_core::base::hex::to_hex;
+use quorate_core::base::hex::{from_hex, to_hex};
 use quorate_core::base::{Prng, Slot};
 
 /// Enough keys for a vector graph, although half of the vectors are duplicates.
@@ -90,6 +90,21 @@ fn an_index_that_is_older_or_newer_than_the_state_gives_the_replies_of_a_new_one
 }
 
 #[test]
+fn writes_during_a_save_do_not_reach_its_file() {
+    let prng = &mut Prng::from_seed(5);
+    let store = &mut filled(prng);
+    let expected = files(store).remove(0);
+    let id = keyspace(store).index_ids()[0];
+    keyspace(store).forget_saved_indexes(Some(id));
+    let image = keyspace(store).index_image(true).unwrap();
+    change(store, prng, 100);
+    while keyspace(store).index_step() {}
+    let mut file = Vec::new();
+    image.write(Slot(7), &mut file).unwrap();
+    assert!(file == expected);
+}
+
+#[test]
 fn a_loaded_graph_serves_at_once() {
     let store = &mut filled(&mut Prng::from_seed(2));
     let loaded = &mut restarted(&snapshot(store), &files(store));
@@ -149,5 +164,11 @@ fn the_format_stays() {
     ]);
     finish_indexing(store);
     keyspace(store).state.local.search.indexes.values_mut().for_each(|index| index.unsaved_work = usize::MAX);
-    assert_eq!(to_hex(&files(store)[0]), include_str!("saved.hex").trim());
+    let current = include_str!("saved-2.hex").trim();
+    assert_eq!(to_hex(&files(store)[0]), current);
+    let upgraded = &mut restarted(&snapshot(store), &[from_hex(include_str!("saved.hex").trim()).unwrap()]);
+    finish_indexing(upgraded);
+    let index = keyspace(upgraded).state.local.search.indexes.values_mut().next().unwrap();
+    assert_eq!(std::mem::replace(&mut index.unsaved_work, usize::MAX), 0, "nothing was indexed again");
+    assert_eq!(to_hex(&files(upgraded)[0]), current);
 }
