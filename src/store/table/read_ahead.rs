@@ -7,6 +7,8 @@ use std::ops::Range;
 
 const WINDOW_BYTES: usize = 1 << 20;
 const WINDOW_RECORDS: usize = 4096;
+/// The buckets of a window that are searched at once for values that were evicted after it was opened.
+const RECHECKED_BUCKETS: usize = 32;
 
 /// The lists of records that a scan can read in order, apart from the buckets. Each has its own read-ahead
 /// window.
@@ -22,6 +24,10 @@ pub(crate) struct ReadAhead {
     sequences: [Reads; 2],
     /// The buckets whose values have been requested.
     window: Range<usize>,
+    /// The cold values of the window's buckets below `checked_end` have been requested, as long as the count
+    /// of evictions is `evictions`.
+    checked_end: usize,
+    evictions: u64,
     /// Whether the last call found that the values had not yet arrived.
     pub is_waiting: bool,
     /// Why a value could not be read.
@@ -47,6 +53,7 @@ impl ReadAhead {
         if self.is_off {
             return rest.end;
         }
+        let evictions = storage.disk.as_ref().map_or(0, |(values, _)| values.counters.evictions.get());
         if !self.window.contains(&rest.start) {
             let mut seen = 0;
             (self.reads, self.window) = (Reads::default(), rest.start..rest.start);
@@ -57,9 +64,16 @@ impl ReadAhead {
                 }
                 (self.window.end, seen) = (self.window.end + 1, seen + 1);
             }
+            self.checked_end = self.window.end;
+        } else if self.evictions != evictions || self.checked_end <= rest.start {
+            self.checked_end = self.window.end.min(rest.start + RECHECKED_BUCKETS);
+            for stub in (rest.start..self.checked_end).flat_map(records).filter(|record| record.is_cold()) {
+                storage.prefetch(stub, &mut self.reads);
+            }
         }
+        self.evictions = evictions;
         let readiness = self.reads.readiness();
-        if self.note(readiness) { self.window.end } else { rest.start }
+        if self.note(readiness) { self.checked_end } else { rest.start }
     }
 
     /// Whether the first of `records`, and `needed_bytes` after it, can be read without waiting. If not, it asks for a window of them.
