@@ -60,8 +60,8 @@ impl Files for Folder {
         Ok(bytes)
     }
     /// After a failure the batches are written again, because the kernel may have dropped their pages.
-    fn write(&self, values: &Values, all: bool) -> io::Result<()> {
-        for batches in values.unwritten(all).chunk_by(|one, next| one.segment == next.segment) {
+    fn write(&self, values: &Values, batches: &[Arc<Batch>]) -> io::Result<()> {
+        for batches in batches.chunk_by(|one, next| one.segment == next.segment) {
             let segment = batches[0].segment;
             // The file, or its directory, may have been deleted.
             let is_new = batches[0].offset == 0 || !fs::exists(&self.path(segment, "values"));

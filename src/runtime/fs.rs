@@ -23,12 +23,29 @@ use tempfile::NamedTempFile;
 
 /// Replaces or creates a file. It gets `mode`, less the umask.
 pub fn replace(path: &Path, bytes: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
+    replace_in_pieces(path, bytes.as_ref(), mode, &|| usize::MAX)
+}
+
+/// Like [`replace`], with a sync after each piece. `next_piece` returns its length, and may pause first.
+pub fn replace_in_pieces(
+    path: &Path,
+    mut bytes: &[u8],
+    mode: u32,
+    next_piece: &dyn Fn() -> usize,
+) -> io::Result<()> {
     let mut name = path.file_name().ok_or(io::ErrorKind::InvalidFilename)?.to_owned();
     name.push(".tmp");
     let temporary = path.with_file_name(name);
     let _ = remove(&temporary);
     let mut file = File::create_new(&temporary, mode)?;
-    let written = file.write_all(bytes.as_ref()).and_then(|()| file.sync_all());
+    let written = loop {
+        let piece;
+        (piece, bytes) = bytes.split_at(next_piece().min(bytes.len()));
+        let written = file.write_all(piece).and_then(|()| file.sync_all());
+        if written.is_err() || bytes.is_empty() {
+            break written;
+        }
+    };
     written.and_then(|()| rename(&temporary, path)).inspect_err(|_| drop(remove(&temporary)))
 }
 

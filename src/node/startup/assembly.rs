@@ -106,7 +106,7 @@ pub fn assemble(
         status: Arc::new(Status::new(threads.count(), STALL_AFTER, facts(config, &booted[0]))),
         board: Arc::new(MetricsBoard::new(threads.count())),
         events,
-        snapshot_limits: snapshots::limits(config),
+        snapshot_limits: snapshots::limits(directory),
         is_embedded: embedding.is_some(),
         tls,
     };

@@ -54,7 +54,7 @@ impl Services {
     ) -> Result<Services, RunError> {
         let (config, superblock) = (directory.config(), booted[0].rest.superblock);
         let status = Arc::new(Status::new(booted.len(), STALL_AFTER, assembly::facts(config, &booted[0])));
-        let (board, limits) = (Arc::new(MetricsBoard::new(booted.len())), snapshots::limits(config));
+        let (board, limits) = (Arc::new(MetricsBoard::new(booted.len())), snapshots::limits(directory));
         let (mut watches, mut managers, mut probes, mut makers) = (vec![], vec![], vec![], vec![]);
         let mut first = None;
         super::log_recovery(&booted, events);

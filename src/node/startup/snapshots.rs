@@ -8,7 +8,6 @@ use quorate_replica::snapshot_files::load::{self, evidence};
 use quorate_replica::snapshots::{self, Check, Limits, SnapshotManager, Verify};
 use quorate_replica::status::Status;
 use quorate_replica::status::snapshot_requests::ManagerBell;
-use quorate_runtime::config::Resolved;
 use quorate_store as store;
 use quorate_store::snapshot::inspect::Inspection;
 use std::path::PathBuf;
@@ -18,8 +17,9 @@ use std::sync::Arc;
 const RECEIVED_SNAPSHOT_MAX: u64 = 1 << 40;
 
 /// The limits on snapshot I/O that all shards of the node share.
-pub fn limits(config: &Resolved) -> Limits {
-    Limits::new(config.raft.snapshot_bytes_per_s, config.raft.snapshot_bytes_per_s)
+pub fn limits(directory: &Directory) -> Limits {
+    let rate = directory.config().raft.snapshot_bytes_per_s;
+    Limits::new(rate, rate, directory.storage().disk.sync_delay.clone())
 }
 
 /// The snapshot manager of one shard, ready for the admin thread. `snapshots` are those of the shard's groups.

@@ -87,7 +87,8 @@ impl<M: HostedMachine> Hosted<M> {
         let keyspace = self.store.keyspace_mut();
         let mut done = 0;
         self.exporting.retain_mut(|capture| {
-            let mut has_worked = step(keyspace, &mut capture.outlet);
+            let yields = shared.now < shared.background_at && matches!(capture.outlet, Outlet::Backup(..));
+            let mut has_worked = if yields { Some(false) } else { step(keyspace, &mut capture.outlet) };
             if keyspace.is_capture_waiting() {
                 shared.await_reads(self.id);
                 has_worked = has_worked.map(|_| false);

@@ -20,12 +20,17 @@ use quorate_core::machine::{Applier, Restoring};
 use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_store::{Keyspace, Store};
 use std::collections::VecDeque;
+use std::time::Duration;
 
 /// Objects freed per turn, in addition to as many as the turn's commands can have created. Without that addition, a client that creates
 /// and deletes in a loop would outrun the freeing.
 pub(super) const RECLAIMED_PER_TURN: usize = 1024;
 /// Creating an object, such as a record or a field, takes at least this many bytes of commands.
 const OBJECT_BYTES_MIN: usize = 3;
+/// While a group has clients, a step of a snapshot or backup is followed by a pause this many times as long.
+const PAUSE_PER_STEP: u32 = 3;
+/// A group has clients for this long after an entry.
+const CLIENTS_GONE_AFTER: Duration = Duration::from_millis(10);
 
 pub(super) struct Hosted<M: HostedMachine> {
     pub id: GroupId,
@@ -140,7 +145,15 @@ impl<M: HostedMachine> Hosted<M> {
             return done + self.step_work(shared);
         }
         let applied_bytes = shared.spent.body_bytes - bytes_before;
-        done += self.step_background(shared, applied_bytes);
+        let has_clients = 0 < done || shared.now < self.last_entry.after(CLIENTS_GONE_AFTER);
+        let is_saving = !self.snapshots.is_idle() || !self.exporting.is_empty();
+        let began = (has_clients && is_saving).then(clock);
+        let steps = self.step_background(shared, applied_bytes);
+        if let Some(began) = began.filter(|_| 0 < steps) {
+            let ended = clock();
+            shared.background_at = ended.after((PAUSE_PER_STEP * ended.since(began)).min(CLIENTS_GONE_AFTER));
+        }
+        done += steps;
         if done == 0 {
             done = self.step_idle(shared);
         }

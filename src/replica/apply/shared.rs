@@ -64,6 +64,8 @@ pub(super) struct Shared {
     pub held: Option<Decided>,
     pub held_load: Option<(GroupId, Load)>,
     pub now: Instant,
+    /// Until then, snapshots and backups that can wait leave the thread to clients.
+    pub background_at: Instant,
     /// The wall clock at `now`.
     pub clock: Stamp,
     pub spent: Spent,
@@ -118,6 +120,7 @@ impl Shared {
             held: None,
             held_load: None,
             now: Instant::ZERO,
+            background_at: Instant::ZERO,
             clock: Stamp::ZERO,
             spent: Spent::default(),
             is_blocked: false,

@@ -72,6 +72,8 @@ pub(super) struct Snapshots {
     /// The entries and log bytes applied since the last snapshot began.
     entries_since: u64,
     bytes_since: u64,
+    /// The value of `bytes_since` when the snapshot in progress began.
+    bytes_before: u64,
     /// Like `bytes_since`, but only the entries' bodies.
     command_bytes_since: u64,
     /// The part of `bytes_since` that is not real log growth, but an initial offset (`Triggers::ahead`) that
@@ -95,6 +97,7 @@ impl Snapshots {
             is_export: false,
             entries_since: triggers.head_start(triggers.entries),
             bytes_since: triggers.head_start(triggers.bytes),
+            bytes_before: 0,
             command_bytes_since: 0,
             bytes_ahead: triggers.head_start(triggers.bytes),
             is_log_long: false,
@@ -259,6 +262,7 @@ impl<M: HostedMachine> Hosted<M> {
         self.snapshots.is_export = false;
         let within = self.snapshots.triggers.within / if is_urgent { URGENT_SPEEDUP } else { 1 };
         self.snapshots.phase = Phase::Begin(self.applier_mut().begin_snapshot());
+        self.snapshots.bytes_before = if is_urgent { 0 } else { self.snapshots.bytes_since };
         self.snapshots.reset_counts();
         self.snapshots.pace = Pace::of_snapshot(now, self.applier().machine().size_bytes(), within);
     }
@@ -278,9 +282,11 @@ impl<M: HostedMachine> Hosted<M> {
             || shared.is_evicting() && self.last_entry.after(IDLE_BEFORE_DIGEST) <= shared.now
             || READY_BYTES_MAX < machine.snapshot_ready_bytes()
             || shared.permits.is_contended(&self.snapshots.claim);
-        let Snapshots { triggers, pace, entries_since, bytes_since, .. } = &self.snapshots;
-        let target = triggers.target(*entries_since, *bytes_since);
-        !is_urgent && pace.may_pause(shared.now, target, machine.snapshot_remaining())
+        let Snapshots { triggers, pace, entries_since, bytes_since, bytes_before, .. } = &self.snapshots;
+        let target = triggers.target(*entries_since, *bytes_since, *bytes_before);
+        // While clients have the thread, only the log's progress can make a step due.
+        let now = if shared.now < shared.background_at { Instant::ZERO } else { shared.now };
+        !is_urgent && pace.may_pause(now, target, machine.snapshot_remaining())
     }
 
     fn send_chunks(&mut self, shared: &mut Shared) -> usize {

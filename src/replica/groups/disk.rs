@@ -13,6 +13,7 @@ use quorate_core::limits::{BATCH_BYTES_MAX, MIB};
 use quorate_resp::batch::Frames;
 use quorate_resp::coordination::{Message, Part, Verb};
 use quorate_runtime::io::host;
+use quorate_runtime::log::SyncDelay;
 use std::io;
 use std::path::Path;
 
@@ -48,6 +49,8 @@ pub struct Disk {
     pub log_may_grow: SharedCounter,
     /// Increases when a group learns that the set of members with a short disk has changed.
     pub news: SharedCounter,
+    /// What the node's other use of the disk does to its logs.
+    pub sync_delay: SyncDelay,
     free_bytes: SharedCounter,
     reserve_bytes: SharedCounter,
     debt_bytes: SharedCounter,
@@ -69,8 +72,8 @@ fn space(data: &Path) -> Option<[u64; 2]> {
 impl Default for Disk {
     fn default() -> Disk {
         let [log_space_max, free_bytes] = [(); 2].map(|()| SharedCounter::new(u64::MAX));
-        let (log_may_grow, news, reserve_bytes, debt_bytes) = Default::default();
-        Disk { log_space_max, log_may_grow, news, free_bytes, reserve_bytes, debt_bytes }
+        let (log_may_grow, news, sync_delay, reserve_bytes, debt_bytes) = Default::default();
+        Disk { log_space_max, log_may_grow, news, sync_delay, free_bytes, reserve_bytes, debt_bytes }
     }
 }
 

@@ -27,9 +27,10 @@ impl Triggers {
         (u128::from(whole) * u128::from(self.ahead.min(1000)) / 1000) as u64
     }
     /// The thousandths of a snapshot that should be written after this many entries and bytes were applied during it.
-    pub(crate) fn target(&self, entries: u64, bytes: u64) -> u64 {
+    /// `log_bytes` is the growth of the log that made it due, which exceeds `bytes` for a large state.
+    pub(crate) fn target(&self, entries: u64, bytes: u64, log_bytes: u64) -> u64 {
         let of =
             |done: u64, whole: u64| (u128::from(done) * 1000 / u128::from(whole.max(1))).min(1000) as u64;
-        of(entries, self.every / 4).max(of(bytes, self.bytes.min(self.beside) / 8))
+        of(entries, self.every / 4).max(of(bytes, (self.bytes / 8).max(log_bytes / 4).min(self.beside / 8)))
     }
 }

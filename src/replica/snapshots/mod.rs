@@ -51,7 +51,7 @@ mod values;
 mod writer;
 
 pub use counts::Counts;
-pub use rate_limit::Limits;
+pub use rate_limit::{Limits, PIECE_BYTES, Pace};
 
 use super::events::{Event, EventSink};
 use super::status::{ProvenFault, Status};
@@ -73,7 +73,6 @@ use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{Keep, Kept, Load, SnapshotId};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_store as store;
-use rate_limit::Pace;
 use requests::Waiters;
 use retention::{FetchedChunk, Replaced, SnapshotSet};
 use source::{CHUNK_BYTES_MAX, Readers, Volume};
@@ -177,7 +176,8 @@ impl SnapshotManager {
         events: EventSink,
     ) -> SnapshotManager {
         let counts = Arc::new(Counts::default());
-        let limits = Limits::new(options.write_bytes_per_second, options.read_bytes_per_second);
+        let limits =
+            Limits::new(options.write_bytes_per_second, options.read_bytes_per_second, Default::default());
         let (retry_pause, directory) = (RETRY_PAUSE, None);
         SnapshotManager {
             options,
@@ -236,7 +236,7 @@ impl SnapshotManager {
         let Ports { from_store, from_replica, to_replica, to_store, data_plane } = self.ports;
         let files = self.directory.as_ref().and_then(|directory| directory.storage().values(self.shard));
         let core = Rc::new(Core {
-            segments: files.map(values::Segments::new),
+            segments: files.zip(self.directory.as_ref()).map(|(files, it)| values::Segments::new(files, it)),
             pulls: pull::Pulls::default(),
             prompted: RefCell::default(),
             searches: RefCell::default(),

@@ -40,6 +40,13 @@ const SAVE_WITHIN: Duration = Duration::from_secs(10);
 pub(super) type Queue = VecDeque<GroupId>;
 
 impl Core {
+    fn scrub_pace(&self) -> Pace {
+        Pace::new(
+            BYTES_PER_SECOND,
+            self.directory.as_ref().map_or_default(|it| it.storage().disk.sync_delay.clone()),
+        )
+    }
+
     /// Starts the periodic scrub of the log, the snapshots, the long values and the saved search indexes.
     pub(super) fn tend_scrubs(self: &Rc<Self>) {
         let (core, Some(directory)) = (self.clone(), self.directory.clone()) else { return };
@@ -49,7 +56,7 @@ impl Core {
         }
         env::detach(self.clone().watch_log(directory.storage().damage.log(self.shard)));
         env::detach(async move {
-            let (damage, pace) = (&directory.storage().damage, Pace::new(BYTES_PER_SECOND));
+            let (damage, pace) = (&directory.storage().damage, core.scrub_pace());
             loop {
                 env::sleep(interval).await;
                 damage.log(core.shard).scrubs_asked.add(1);
@@ -187,7 +194,7 @@ impl Core {
     }
 
     async fn scrub_queued(self: Rc<Self>) {
-        let (pace, next) = (Pace::new(BYTES_PER_SECOND), || self.scrubs.borrow().front().copied());
+        let (pace, next) = (self.scrub_pace(), || self.scrubs.borrow().front().copied());
         while let Some(group) = next() {
             // A received snapshot may have replaced the chain.
             if let Some(newest) = self.newest(group).filter(|newest| 1 < newest.parts.len()) {

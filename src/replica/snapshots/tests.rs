@@ -96,7 +96,7 @@ fn plane_that(directory: &Path, newest: Vec<(SnapshotId, PathBuf)>, keep_previou
 
 pub(super) fn plane_of_groups(directory: &Path, groups: Directory, read_rate: u64) -> Plane {
     plane_with(directory, Vec::new(), false, |manager| {
-        manager.for_shard(groups, 0, Limits::new(0, read_rate))
+        manager.for_shard(groups, 0, Limits::new(0, read_rate, Default::default()))
     })
 }
 

@@ -7,7 +7,9 @@
 
 use super::Core;
 use super::install::CHUNK_BYTES;
+use super::rate_limit::Pace;
 use super::source::Volume;
+use crate::groups::Directory;
 use crate::groups::stall::Stall;
 use crate::sync::bell::Bell;
 use crate::sync::env;
@@ -38,11 +40,21 @@ pub(super) struct Segments {
     pub files: ValueFiles,
     writing: Semaphore,
     collecting: Semaphore,
+    write_pace: Pace,
+    collect_pace: Pace,
 }
 
 impl Segments {
-    pub fn new(files: ValueFiles) -> Segments {
-        Segments { files, writing: Semaphore::new(1), collecting: Semaphore::new(1) }
+    pub fn new(files: ValueFiles, directory: &Directory) -> Segments {
+        let [write_pace, collect_pace] =
+            [(); 2].map(|()| Pace::new(0, directory.storage().disk.sync_delay.clone()));
+        Segments {
+            files,
+            writing: Semaphore::new(1),
+            collecting: Semaphore::new(1),
+            write_pace,
+            collect_pace,
+        }
     }
 }
 
@@ -130,13 +142,27 @@ impl Core {
 
     /// Makes the full batches of values durable. With `all`, does so for every value stored so far.
     pub(super) async fn write_values(&self, all: bool) -> io::Result<()> {
-        let Some(Segments { files, writing, .. }) = &self.segments else { return Ok(()) };
-        if !files.values.unwritten(all).is_empty() {
-            let (_turn, files) = (writing.acquire_permit(1).await?, files.clone());
-            env::unblock_apart(move || files.values.write_now(false)).await?;
+        let Some(Segments { files, writing, write_pace, .. }) = &self.segments else { return Ok(()) };
+        let Some(last) = files.values.unwritten(all).last().map(|it| (it.segment, it.offset)) else {
+            return Ok(());
+        };
+        let _turn = writing.acquire_permit(1).await?;
+        while files.values.durable_end(last.0) <= last.1 {
+            let is_yielding = !files.values.is_writing_urgent() && write_pace.spend(0).await;
+            let values = files.values.clone();
+            env::unblock_apart(move || values.write_oldest(if is_yielding { 1 } else { usize::MAX })).await?;
             self.wake_data_plane();
         }
         Ok(())
+    }
+
+    /// Pauses the collection if it has delayed the log, unless the space is needed.
+    async fn pace_collection(&self) {
+        if let Some(Segments { files, collect_pace, .. }) = &self.segments
+            && !files.values.is_collection_urgent()
+        {
+            collect_pace.spend(0).await;
+        }
     }
 
     async fn collect_garbage(&self) -> io::Result<()> {
@@ -150,6 +176,7 @@ impl Core {
             }
             let Some(segment) = values.next_to_collect() else { return Ok(()) };
             self.collect(segment).await?;
+            self.pace_collection().await;
         }
     }
 
@@ -220,6 +247,7 @@ impl Core {
             (now, rest) = rest.split_at(rest.iter().take(step as usize).take_while(is_near).count());
             if files.values.has_live_values(segment) {
                 self.write_values(is_short).await?;
+                self.pace_collection().await;
             }
             let (own, now) = (files.clone(), now.to_vec());
             env::unblock_apart(move || own.relocate(&now)).await?;

@@ -299,6 +299,10 @@ pub trait Driver {
     fn is_direct(&self, file: FileId) -> bool;
     /// The file's length in bytes.
     fn file_len(&self, file: FileId) -> io::Result<u64>;
+    /// Sets the file's length to 0, which frees its space. It blocks, and a crash may undo it.
+    fn truncate(&mut self, _file: FileId) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Closes a file that has no outstanding operation.
     fn close_file(&mut self, file: FileId);
     /// A blocking `Op::SyncDirectory`, for startup.

@@ -406,6 +406,12 @@ impl Driver for MemoryDriver {
     fn file_len(&self, file: FileId) -> io::Result<u64> {
         Ok(self.disk.borrow().files[self.path(file)].content.len() as u64)
     }
+    fn truncate(&mut self, file: FileId) -> io::Result<()> {
+        let mut disk = self.disk.borrow_mut();
+        let file = disk.files.get_mut(self.path(file)).expect("a file that is open");
+        *file = File { named: file.named, ..File::default() };
+        Ok(())
+    }
     fn close_file(&mut self, file: FileId) {
         self.files[file.0 as usize].take().expect("a file that is open");
     }

@@ -492,6 +492,9 @@ impl Driver for Uring {
     fn file_len(&self, file: FileId) -> io::Result<u64> {
         self.files.len(file)
     }
+    fn truncate(&mut self, file: FileId) -> io::Result<()> {
+        self.files.truncate(file)
+    }
     fn close_file(&mut self, file: FileId) {
         self.files.close(file);
     }

@@ -98,6 +98,11 @@ impl LogAgent {
         self.log.may_grow = may_grow;
         self
     }
+    /// Reports late syncs, so that background work can give way.
+    pub fn with_sync_delay(mut self, delay: super::SyncDelay) -> LogAgent {
+        self.log.sync_delay = delay;
+        self
+    }
     /// Makes every durable write take `nanos` longer. The value may change while the agent runs.
     pub fn with_flush_delay(mut self, nanos: SharedCounter) -> LogAgent {
         if self.log.is_durable() {

@@ -77,7 +77,31 @@ impl Log {
         if retires {
             self.retire();
         }
+        if self.space_max.get() != u64::MAX && self.shrink_at <= driver.now() {
+            self.shrink(driver);
+        }
         retires | self.prepare_segment(driver) | self.rewrite(driver)
+    }
+    /// Gives the space of the free files and their mirrors back to a short disk, which would otherwise stay
+    /// short for as long as the log was once large. One filled file is kept for the entries that delete data,
+    /// because another program may take what is given back. A failure only leaves the space in use.
+    #[cold]
+    fn shrink(&mut self, driver: &mut dyn Driver) {
+        self.shrink_at = driver.now().after(FULL_PAUSE);
+        self.free.iter().for_each(|free| _ = self.empty_mirror(free.file));
+        if self.may_grow.get() != 0 {
+            return;
+        }
+        // The last file is the next to be reused.
+        self.free.sort_by_key(|free| free.filled);
+        let kept = usize::from(self.free.last().is_some_and(|free| free.filled));
+        for at in 0..self.free.len() - kept {
+            let file = self.file(self.free[at].file);
+            if driver.file_len(file).is_ok_and(|bytes| 0 < bytes) {
+                self.free[at].filled = false;
+                let _ = driver.truncate(file);
+            }
+        }
     }
     /// When `prepare` next has work to do.
     pub fn prepare_at(&self) -> Option<Instant> {

@@ -11,7 +11,6 @@ use super::Fatal;
 use super::archive::{FILES, side};
 use super::compact::{FULL_PAUSE, lacking};
 use super::writer::{ERASE, Free, Log};
-use crate::fs;
 use crate::io::driver::ALIGN;
 use crate::io::{Driver, Op, Outcome};
 use quorate_core::base::{GroupId, Instant, SharedCounter, Slot, SortedMap, SortedSet, lock};
@@ -236,7 +235,9 @@ impl Log {
             return false;
         }
         if let Some(Wipe { file, offset: 0, .. }) = self.erasing_mut().wipe {
-            self.empty_mirror(file);
+            // The mirror holds the bodies of short entries.
+            let emptied = self.empty_mirror(file);
+            self.erasing_mut().failures.extend(emptied.err());
         }
         let wipe = self.erasing_mut().wipe.as_mut().expect("it is due");
         wipe.in_flight = true;
@@ -247,15 +248,6 @@ impl Log {
         driver
             .submit(Op::Write { file: self.handle(file), offset, buffer, durable: true }, self.token(ERASE));
         true
-    }
-
-    /// Empties the mirror of `file`, because the mirror holds the bodies of short entries.
-    fn empty_mirror(&mut self, file: u16) {
-        let path = super::mirror::path(&self.options.directory, file);
-        if fs::exists(&path) {
-            let emptied = fs::File::open_or_create(&path, 0o666).and_then(|copy| copy.set_len(0));
-            self.erasing_mut().failures.extend(emptied.err().map(|error| (path, error)));
-        }
     }
 
     /// Handles the completion of a write of zeros.

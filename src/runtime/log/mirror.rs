@@ -24,7 +24,7 @@ use crate::io::{Buffer, Driver, FileId, Op, Outcome};
 use quorate_core::base::{Instant, SortedMap};
 use quorate_core::wire::hop::RecordKind;
 use std::collections::VecDeque;
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -284,14 +284,6 @@ impl Log {
     fn write_chunk(&mut self, driver: &mut dyn Driver) -> Option<()> {
         let (token, mirror) = (self.token(MIRROR), self.mirror.as_mut()?);
         let Chunk { file, is_first, bytes, .. } = mirror.chunks.pop_front()?;
-        if is_first && self.space_max.get() != u64::MAX {
-            // The mirror can be large if many records are short. When disk space is low, empty the mirrors of
-            // free files.
-            for free in &self.free {
-                let _ = fs::File::open_or_create(&path(&self.options.directory, free.file), 0o666)
-                    .and_then(|it| it.set_len(0));
-            }
-        }
         if mirror.open.is_none_or(|(open, _)| open != file) {
             mirror.close(driver);
             let options = OpenOptions { create: true, write: true, direct: true };
@@ -315,6 +307,15 @@ impl Log {
             self.health.is_closed.set(1);
         }
         wrote_marker
+    }
+
+    /// Empties the mirror of a file that has left the log.
+    pub(super) fn empty_mirror(&self, file: u16) -> Result<(), (PathBuf, io::Error)> {
+        let path = path(&self.options.directory, file);
+        if !fs::exists(&path) {
+            return Ok(());
+        }
+        fs::File::open_or_create(&path, 0o666).and_then(|copy| copy.set_len(0)).map_err(|error| (path, error))
     }
 
     /// Handles the completion of a chunk's write. A failure is ignored.

@@ -64,6 +64,7 @@ pub(crate) mod scan;
 mod scrub;
 pub mod segment;
 pub mod superblock;
+mod sync_delay;
 pub(crate) mod writer;
 
 #[cfg(test)]
@@ -77,6 +78,7 @@ pub use repair::{BodyPlace, MissingBody, has_unknown_end, restore_headers};
 pub use rewrite::bytes_max;
 pub use scrub::Health;
 pub use superblock::{Superblock, SuperblockError};
+pub use sync_delay::SyncDelay;
 pub use writer::Log;
 
 use crate::io::driver;

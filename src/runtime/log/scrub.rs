@@ -53,6 +53,8 @@ pub(super) struct Scrub {
     /// The length of the read in flight.
     reading: Option<u64>,
     not_before: Instant,
+    /// `SyncDelay::total` when the read in flight began.
+    delay_before: Duration,
     /// The damage that was found, until the log may stop for it.
     found: Option<Fatal>,
 }
@@ -133,7 +135,7 @@ impl Log {
             });
         }
         let len = STEP_BYTES.max(self.scrub.batch_bytes).min(end - at.offset());
-        self.scrub.reading = Some(len);
+        (self.scrub.reading, self.scrub.delay_before) = (Some(len), self.sync_delay.total());
         let (file, buffer) = (self.handle(file), driver.buffer(len as usize));
         driver.submit(Op::Read { file, offset: at.offset(), len: len as usize, buffer }, self.token(SCRUB));
     }
@@ -141,7 +143,9 @@ impl Log {
     /// Handles the completion of a read.
     pub(super) fn scrubbed(&mut self, outcome: Outcome, driver: &mut dyn Driver) {
         let (len, at) = self.scrub.reading.take().zip(self.scrub.next).expect("a read was in flight");
-        self.scrub.not_before = driver.now().after(STEP_PAUSE * len.div_ceil(STEP_BYTES) as u32);
+        let pause = STEP_PAUSE * len.div_ceil(STEP_BYTES) as u32;
+        self.scrub.not_before =
+            driver.now().after(pause + self.sync_delay.pause(self.scrub.delay_before, pause));
         match (outcome, self.durable_part(at)) {
             (Outcome::Read(buffer), Some((file, end))) => {
                 let checked = if (buffer.len as u64) < len {

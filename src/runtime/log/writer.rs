@@ -80,6 +80,9 @@ pub struct Log {
     pub(super) cannot_allocate: bool,
     /// A moving average of the duration of batch writes.
     pub(super) recent_latency: Duration,
+    /// A much slower one, against which `sync_delay` is measured.
+    usual_latency: Duration,
+    pub(super) sync_delay: super::SyncDelay,
     /// A moving average of the size of batch writes.
     pub(super) mean_write_bytes: usize,
     /// Whether preparing a segment has failed for lack of disk space or file descriptors, and has not
@@ -95,6 +98,8 @@ pub struct Log {
     pub(super) from_reserve: Option<u16>,
     /// The earliest time at which to try again to create a file.
     pub(super) create_at: Instant,
+    /// The earliest time at which to empty the free files again.
+    pub(super) shrink_at: Instant,
     /// The open files, indexed by file number minus one. Empty until `start`.
     files: Vec<FileId>,
     /// The number of segment files. They are numbered from 1.
@@ -245,6 +250,7 @@ impl Log {
             scrub: Default::default(),
             health: Default::default(),
             create_at: Instant::ZERO,
+            shrink_at: Instant::ZERO,
             space_max: SharedCounter::new(u64::MAX),
             may_grow: SharedCounter::default(),
             from_reserve: None,
@@ -252,6 +258,8 @@ impl Log {
             cannot_allocate: false,
             disk_full: false,
             recent_latency: Duration::ZERO,
+            usual_latency: Duration::ZERO,
+            sync_delay: Default::default(),
             mean_write_bytes: 0,
             files: Vec::new(),
             file_count: 0,
@@ -662,6 +670,7 @@ impl Log {
                 let took = driver.now().since(flight.submitted);
                 self.figures.sync.saturating_record(took.as_nanos() as u64);
                 self.recent_latency = (7 * self.recent_latency + took) / 8;
+                self.sync_delay.note(took, &mut self.usual_latency);
                 self.mean_write_bytes = (7 * self.mean_write_bytes + buffer.len) / 8;
                 driver.release(buffer);
                 self.advance(driver.now());

@@ -86,6 +86,9 @@ impl Driver for Layered<'_> {
     fn file_len(&self, file: FileId) -> io::Result<u64> {
         self.driver.file_len(file)
     }
+    fn truncate(&mut self, file: FileId) -> io::Result<()> {
+        self.driver.truncate(file)
+    }
     fn close_file(&mut self, file: FileId) {
         self.driver.close_file(file);
     }

@@ -192,6 +192,14 @@ impl Disk {
         file.written(0, 0, self.now_ms);
         Ok(())
     }
+    /// Empties a file.
+    pub fn truncate(&mut self, inode: Inode) -> io::Result<()> {
+        self.fallible(0)?;
+        self.pending.retain(|write| write.inode != inode);
+        let file = &mut self.files[inode.0];
+        *file = File { named: file.named, ..File::default() };
+        Ok(())
+    }
     pub fn write(&mut self, inode: Inode, offset: u64, bytes: &[u8], durable: bool) -> io::Result<()> {
         let offset = offset as usize;
         let grows = (offset + bytes.len()).saturating_sub(self.files[inode.0].content.len());

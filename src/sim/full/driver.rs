@@ -592,6 +592,9 @@ impl Driver for SimDriver {
     fn file_len(&self, file: FileId) -> io::Result<u64> {
         Ok(self.disk.len(self.inode(file)))
     }
+    fn truncate(&mut self, file: FileId) -> io::Result<()> {
+        self.disk.truncate(self.inode(file))
+    }
     fn close_file(&mut self, file: FileId) {
         if self.segments.remove(&file).is_none() {
             self.files[file.0 as usize] = None;

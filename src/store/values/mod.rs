@@ -70,8 +70,8 @@ pub struct Location {
 pub trait Files: Send + Sync {
     /// Reads a value. Blocks.
     fn read(&self, at: Location) -> io::Result<Vec<u8>>;
-    /// Makes the full batches of `values` durable or, with `all`, every batch. Blocks.
-    fn write(&self, values: &Values, all: bool) -> io::Result<()>;
+    /// Makes the oldest unwritten batches of `values` durable. Blocks.
+    fn write(&self, values: &Values, batches: &[Arc<Batch>]) -> io::Result<()>;
     /// Durably removes a value from its segment's index. Blocks.
     fn unlist(&self, _: Location) -> io::Result<()> {
         Ok(())
@@ -250,6 +250,10 @@ impl Values {
     pub fn is_disk_behind(&self) -> bool {
         UNWRITTEN_BYTES_MAX <= self.unwritten_bytes.get()
     }
+    /// Whether entries or evictions will soon wait for the disk, so that writing must not pause.
+    pub fn is_writing_urgent(&self) -> bool {
+        self.is_cache_full() || 3 * UNWRITTEN_BYTES_MAX / 2 <= self.unwritten_bytes.get()
+    }
     /// Whether entries must wait, so that memory does not grow.
     #[inline]
     pub fn is_congested(&self) -> bool {
@@ -403,7 +407,14 @@ impl Values {
     /// Makes the full batches durable or, with `all`, every batch. Blocks ([`Files::write`]).
     pub fn write_now(&self, all: bool) -> io::Result<()> {
         let _turn = self.writing.lock();
-        self.files.write(self, all)
+        self.files.write(self, &self.unwritten(all))
+    }
+
+    /// Like `write_now`, for at most `count` full batches.
+    pub fn write_oldest(&self, count: usize) -> io::Result<()> {
+        let _turn = self.writing.lock();
+        let batches = self.unwritten(false);
+        self.files.write(self, &batches[..count.min(batches.len())])
     }
 
     /// Stops the node. Its next start repairs the damaged values, if need be with a newer snapshot.

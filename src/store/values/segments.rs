@@ -21,6 +21,9 @@ const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 const DEAD_SHARE_MAX: u64 = 3;
 /// When disk space is low, each segment is collected of which more than `1 / SHORT_DEAD_SHARE_MAX` is dead.
 const SHORT_DEAD_SHARE_MAX: u64 = 16;
+/// A checkpoint after all values were replaced leaves twice the live bytes, so that is no backlog yet.
+const URGENT_BYTES_PER_LIVE_BYTE: u64 = 3;
+const URGENT_DEAD_BYTES_MIN: u64 = 64 << 20;
 pub const ROW_BYTES: usize = 4 + ValueDigest::BYTES + 4;
 
 /// Describes one value. The values of a segment follow each other without gaps, in the order of their rows.
@@ -218,6 +221,12 @@ impl Values {
 
     pub fn space(&self) -> Space {
         self.inner().segments.total
+    }
+
+    /// Whether space is short, or dead values outgrow their collection, so that it must not pause.
+    pub fn is_collection_urgent(&self) -> bool {
+        let Space { bytes, live_bytes } = self.space();
+        self.is_disk_short() || URGENT_BYTES_PER_LIVE_BYTE * live_bytes + URGENT_DEAD_BYTES_MIN < bytes
     }
 
     /// Ends the current segment, and returns all segments that hold any dead bytes.

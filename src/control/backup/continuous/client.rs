@@ -4,6 +4,7 @@ use super::objects::{self, Recipients, Row};
 use super::shipping::{Job, Shipping, Worker};
 use super::{Destination, Failure, Kind, Plan, failure};
 use quorate_core::base::lock;
+use quorate_replica::snapshots::{PIECE_BYTES, Pace};
 use quorate_replica::status::audit::now_ms;
 use quorate_replica::sync::env;
 use std::sync::Arc;
@@ -24,11 +25,13 @@ pub(super) struct DestinationClient {
     /// The buffer of the last object. Allocating one per object would cost as much in page faults as the
     /// encryption does.
     sealed: Vec<u8>,
+    pace: Arc<Pace>,
 }
 
 impl DestinationClient {
     pub fn new(shipping: Arc<Shipping>, job: Job) -> DestinationClient {
-        DestinationClient { shipping, job, connection: None, is_claimed: false, sealed: Vec::new() }
+        let pace = Arc::new(Pace::new(0, shipping.access.directory.storage().disk.sync_delay.clone()));
+        DestinationClient { shipping, job, connection: None, is_claimed: false, sealed: Vec::new(), pace }
     }
 
     fn worker(&self) -> &Worker {
@@ -106,9 +109,14 @@ impl DestinationClient {
     /// Encodes an object, encrypts it if the plan has keys, and uploads it.
     pub async fn put(&mut self, name: &str, rows: Vec<Row>, payload: &[u8]) -> Result<(), Failure> {
         let mut sealed = std::mem::take(&mut self.sealed);
+        let (shipping, pace) = (self.shipping.clone(), self.pace.clone());
+        // A quarter of the buffer for unshipped entries is in use only if the backup falls behind.
+        let urgent_bytes = lock(&shipping.ledger).plan.buffer_bytes / 4;
+        let is_urgent = || urgent_bytes < shipping.access.directory.storage().unshipped_bytes.get();
+        let next_piece = || if !is_urgent() && pace.give_way() { PIECE_BYTES } else { usize::MAX };
         let put = self.with(|Connection { destination, recipients, .. }| {
             recipients.seal(name, rows, payload, &mut sealed);
-            destination.put(name, &sealed)
+            destination.put_in_pieces(name, &sealed, &next_piece)
         });
         put.await?;
         self.worker().sent_bytes.add(sealed.len() as u64);

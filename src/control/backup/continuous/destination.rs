@@ -168,7 +168,8 @@ impl Destination {
 
     fn write_marker(&self, cluster: &str) -> Result<(), Failure> {
         let marker = json!({"format": FORMAT, "cluster": cluster}).to_string();
-        self.write(MARKER, marker.as_bytes()).map_err(|error| self.failed("write", MARKER, error))
+        self.write(MARKER, marker.as_bytes(), &|| usize::MAX)
+            .map_err(|error| self.failed("write", MARKER, error))
     }
 
     fn check_owner(&self, owner: &str, cluster: &str) -> Result<(), Failure> {
@@ -178,10 +179,20 @@ impl Destination {
     }
 
     pub(crate) fn put(&self, name: &str, bytes: &[u8]) -> Result<(), Failure> {
+        self.put_in_pieces(name, bytes, &|| usize::MAX)
+    }
+
+    /// Like `put`. A directory may share the log's disk, so it is written as by `fs::replace_in_pieces`.
+    pub(super) fn put_in_pieces(
+        &self,
+        name: &str,
+        bytes: &[u8],
+        next_piece: &dyn Fn() -> usize,
+    ) -> Result<(), Failure> {
         if self.is_directory() {
             self.require_cluster()?;
         }
-        self.write(name, bytes).map_err(|error| self.failed("write", name, error))
+        self.write(name, bytes, next_piece).map_err(|error| self.failed("write", name, error))
     }
 
     /// The whole object, or at most its `first` bytes. It fails with `Kind::Missing` only if the destination says that there is none.
@@ -217,7 +228,7 @@ impl Destination {
         unless_missing(deleted).map_err(|error| self.failed("delete", name, error))
     }
 
-    fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+    fn write(&self, name: &str, bytes: &[u8], next_piece: &dyn Fn() -> usize) -> io::Result<()> {
         match &self.backend {
             Backend::Directory(root) => {
                 let path = root.join(name);
@@ -228,7 +239,7 @@ impl Destination {
                         "its file system is nearly full; add space, or shorten the retention",
                     ));
                 }
-                fs::replace(&path, bytes, 0o640)?;
+                fs::replace_in_pieces(&path, bytes, 0o640, next_piece)?;
                 // Nothing reads it again, so it would only push other files out of the page cache.
                 fs::File::open(&path)?.descriptor().into_iter().for_each(page_cache::release);
                 Ok(())

@@ -270,6 +270,7 @@ fn make_log(
             directory.storage().disk.log_space_max.clone(),
             directory.storage().disk.log_may_grow.clone(),
         )
+        .with_sync_delay(directory.storage().disk.sync_delay.clone())
         .with_flush_delay(directory.flush_delay_nanos().clone())
         .with_group_metrics_up_to(move || directory.latest().last_with_metrics())
 }

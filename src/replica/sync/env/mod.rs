@@ -118,6 +118,13 @@ pub async fn sleep(duration: Duration) {
     }
 }
 
+/// Waits inside blocking work. Simulated work has no duration, so there it returns at once.
+pub(crate) fn sleep_blocking(duration: Duration) {
+    if !is_simulated() {
+        std::thread::sleep(duration);
+    }
+}
+
 /// Calls `look` until its result `is_final` or `within` has passed, and returns the last result. It calls
 /// `look` at least once, and sleeps for `pause` between two calls.
 pub async fn poll<T>(

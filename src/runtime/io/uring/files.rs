@@ -56,6 +56,10 @@ impl Files {
         Ok(self.get(file).file.metadata()?.len())
     }
 
+    pub(super) fn truncate(&self, file: FileId) -> io::Result<()> {
+        self.get(file).file.set_len(0)
+    }
+
     pub(super) fn descriptor(&self, file: FileId) -> RawFd {
         self.get(file).file.as_raw_fd()
     }

@@ -258,6 +258,27 @@ fn a_full_disk_is_known_before_anything_is_half_written_and_is_survived() {
     assert_eq!(world.history.len(), place as usize - 1);
 }
 
+#[test]
+fn on_a_short_disk_the_log_gives_back_all_free_files_but_one() {
+    let mut world = World::new();
+    world.entries(1, 200, 3000);
+    world.push(G1, RecordKind::Floor, 199, Vec::new());
+    world.entries(200, 204, 3000);
+    let files_with_space = |world: &World| {
+        let disk = world.disk.borrow();
+        disk.paths().iter().filter(|path| !disk.content(path).unwrap().is_empty()).count()
+    };
+    assert!(10 < files_with_space(&world));
+    world.log.space_max.set(1 << 20);
+    world.turn();
+    assert_eq!(files_with_space(&world), world.log.segments.len() + world.log.spares.len() + 1);
+    world.lose_power(|_| Survival::Old);
+    world.restart_and_check();
+    world.entries(204, 400, 3000);
+    world.restart_and_check();
+    assert_eq!((world.history.len(), world.log.figures.created), (400, 0));
+}
+
 /// On a copy-on-write file system an overwrite needs space too. The injected errors are `ENOSPC` (28) and
 /// `EDQUOT` (122).
 #[test]

@@ -40,9 +40,9 @@ impl Files for Memory {
             [..at.len as usize]
             .to_vec())
     }
-    fn write(&self, values: &Values, all: bool) -> io::Result<()> {
-        let (batches, mut disk) = (values.unwritten(all), lock(&self.0));
-        for batch in &batches {
+    fn write(&self, values: &Values, batches: &[Arc<Batch>]) -> io::Result<()> {
+        let mut disk = lock(&self.0);
+        for batch in batches {
             disk.segments.entry(batch.segment).or_default().extend(&batch.values);
             let mut at = Location { segment: batch.segment, offset: batch.offset, len: 0 };
             for row in batch.rows.as_chunks().0.iter().map(Row::decode) {
@@ -314,6 +314,21 @@ fn a_backup_has_the_state_at_its_start_and_does_not_fill_the_cache() {
     });
     assert_eq!(ask(&mut crate::tests::support::load(id, chunks), "MGET s1 s299"), expected);
     assert!(host.values.cached_bytes() <= cached);
+}
+
+#[test]
+fn a_backup_reads_ahead_the_values_that_are_evicted_while_it_runs() {
+    let mut host = Host::new(u64::MAX);
+    (0..300).for_each(|n| _ = ask(&mut host.store, &format!("SET s{n} {n:0150}")));
+    host.take_snapshot(|_| ());
+    let sessions = host.store.sessions().clone();
+    keyspace(&mut host.store).begin_export(host.id, &sessions);
+    keyspace(&mut host.store).export_step(1);
+    host.values.cache_bytes.set(0);
+    host.settle();
+    while keyspace(&mut host.store).blocking_export_step() != crate::ExportStep::Done {}
+    assert!(200 < host.values.counters.cold_reads.get());
+    assert_eq!(host.values.counters.blocking_reads.get(), 0);
 }
 
 #[test]
