@@ -108,7 +108,7 @@ impl Keyspace {
         if readiness != Readiness::Ready {
             return readiness;
         }
-        let mut plan = Plan::new(&self.state.table, reads);
+        let mut plan = Plan::new(&self.state.table, self.state.level, reads);
         match batch.first() {
             Some(&OPCODE) => self.commands_of(batch, |commands| plan.add_batch(commands, true)),
             Some(&IMPORT) => target::prefetch(&mut plan, &self.state.table, batch),

@@ -41,8 +41,7 @@ impl Changes {
         if !is_document || is_hidden(key) || quorate_resp::database::split(key).1 != 0 {
             return;
         }
-        let after = self.prefixes.partition_point(|prefix| &prefix[..] <= key);
-        if !self.prefixes[..after].last().is_some_and(|prefix| key.starts_with(prefix)) {
+        if !self.covers(key) {
             return;
         }
         if self.keys.get(key) < Some(&self.kind) {
@@ -51,6 +50,12 @@ impl Changes {
         if self.kind == Change::Value && !self.uncharged.contains(key) {
             self.uncharged.insert(key.into());
         }
+    }
+
+    /// Whether the key begins with the prefix of an index.
+    pub(crate) fn covers(&self, key: &[u8]) -> bool {
+        let after = self.prefixes.partition_point(|prefix| &prefix[..] <= key);
+        self.prefixes[..after].last().is_some_and(|prefix| key.starts_with(prefix))
     }
 
     /// Sets the key prefixes whose changes are recorded.

@@ -56,6 +56,7 @@ impl Table {
             + DEADLINE_BYTES * (self.deadlines.len() + self.field_deadlines.len()) as u64
             + HIDDEN_KEY_BYTES * (self.hidden.len() + self.hidden.audit.keys.len()) as u64;
         let long = if storage.is_separated { storage.stub_bytes() } else { storage.cacheable_bytes() };
-        (short + fixed + long).saturating_add_signed(storage.excess.resident)
+        let summaries = self.blobs.summaries.borrow().bytes() as u64;
+        (short + fixed + long + summaries).saturating_add_signed(storage.excess.resident)
     }
 }

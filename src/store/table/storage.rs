@@ -38,7 +38,7 @@ pub(crate) struct Storage {
     /// Set while a read that fails may raise `Unreadable`.
     pub may_unwind: bool,
     /// Invariant: the logical bytes of the long values in memory, and of those that stubs stand for.
-    cached_bytes: u64,
+    pub(super) cached_bytes: u64,
     cold_bytes: u64,
     /// Invariant: the number of long values, cached or cold.
     long_count: u64,

@@ -19,6 +19,7 @@ use super::source::{Inputs, Invalid, Source, fingerprint};
 use super::vectors::Vectors;
 use crate::commands::views::hash::next_expiry;
 use crate::commands::views::json;
+use crate::commands::views::json::excerpt::Effort;
 use crate::table::Table;
 use crate::table::changes::Change;
 use crate::table::record::Record;
@@ -357,19 +358,27 @@ impl Index {
             .peek(table.place(key), key)
             .filter(|record| !record.is_expired(now) && schema.takes(record));
         let reading = record.map(|record| table.load(record)).and_then(|record| {
-            let parsed = json::document_bytes(table, record);
+            let mut effort = Effort::default();
             // This depends on the record alone, so a panic makes the document invalid on every replica.
             let read = contain(|| {
-                let source = Source::of(table, record, schema, now)?;
+                let source = if schema.is_json {
+                    let paths = schema.fields.iter().flat_map(|field| &field.attribute.path);
+                    let excerpt = json::excerpt(table, record, paths)?;
+                    effort = excerpt.effort;
+                    Source::Json(excerpt.root)
+                } else {
+                    Source::of(table, record, schema, now)?
+                };
                 #[cfg(test)]
                 crate::commands::search::tests::failures::inject("read", key);
-                let cost = schema.is_compact.then(|| Cost::of(schema, key, &source, parsed));
+                let len = json::document_bytes(table, record);
+                let cost = schema.is_compact.then(|| Cost::of(schema, key, &source, len));
                 Some((source.inputs(schema, &mut allowance), cost.unwrap_or_default()))
             });
             let failed =
                 || Some((Err(Invalid { field: None, reason: INTERNAL_ERROR.into() }), Cost::default()));
             let (inputs, cost) = read.unwrap_or_else(failed)?;
-            budget.spend(2 * allowance.bytes + 10 * parsed);
+            budget.spend(2 * allowance.bytes + 10 * effort.parsed_bytes + 4 * effort.scan_work);
             // A large document gets no fingerprint, so that a saved index cannot bring it back while entries
             // of an older feature level are replayed.
             let fingerprint = fingerprint(record).filter(|_| allowance.bytes <= INDEXED_BYTES_MAX);

@@ -56,7 +56,7 @@ fn values_min(text: &[u8]) -> u64 {
 fn to_lua(lua: &Lua, budget: &Budget, json: &Json) -> mlua::Result<Value> {
     budget.charge(lua, VALUE_STEPS)?;
     Ok(match json {
-        Json::Null => Value::NULL,
+        Json::Null | Json::Sparse(_) | Json::Unread(_) | Json::Gap(..) => Value::NULL,
         Json::Bool(value) => Value::Boolean(*value),
         Json::Integer(number) => Value::Number(*number as f64),
         Json::Unsigned(number) => Value::Number(*number as f64),

@@ -21,10 +21,12 @@ use crate::commands::reply::Reply;
 use crate::commands::state::memory::Limit;
 use crate::commands::state::{State, eviction};
 use crate::commands::types::hashes::{self};
-use crate::commands::types::json::Indexing;
+use crate::commands::types::json::{Indexing, Revision};
 use crate::commands::views::blob::Value;
 use crate::commands::views::hash::Hash;
 use crate::commands::views::json;
+use crate::commands::views::json::excerpt::{Effort, Excerpt};
+use crate::commands::views::json::scan::Scan;
 use crate::commands::work::WORK_MAX;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::DIGITS_MAX;
@@ -182,31 +184,43 @@ fn is_charged_for(state: &State, key: &[u8]) -> bool {
     state.local.search.is_charged && state.local.search.coverage.of(key).next().is_some()
 }
 
-/// Admits JSON documents, each a key and its text as it is stored. `growth` is the growth of the records
+/// Admits JSON documents, each a key and its new text. `growth` is the growth of the records
 /// themselves. On success the caller must store the documents.
-fn admit_json(state: &mut State, documents: &[(&[u8], Vec<u8>)], growth: u64) -> Outcome {
+fn admit_json(state: &mut State, documents: &[(&[u8], Revision)], growth: u64) -> Outcome {
     if !state.local.search.is_charged {
         return Ok(());
     }
     // The last text of a key is the one that stays.
-    let texts: SortedMap<&[u8], &[u8]> = documents.iter().map(|(key, text)| (*key, &text[..])).collect();
+    let texts: SortedMap<&[u8], &Revision> = documents.iter().map(|(key, text)| (*key, text)).collect();
     let (mut effect, mut admitted) = (Effect::default(), SortedMap::<_, Vec<_>>::new());
     let estimate = texts.into_iter().try_for_each(|(key, text)| {
-        let root = LazyCell::new(|| contain(|| json::parse_bracketed(text).ok())?);
+        let (search, len) = (&state.local.search, text.len());
+        let excerpt = LazyCell::new(|| {
+            let fields = search.coverage.of(key).flat_map(|name| &search.indexes[&name[..]].schema.fields);
+            let paths = fields.flat_map(|field| &field.attribute.path);
+            contain(|| Excerpt::of_paths(Scan::new(&state.table, text.pieces()), paths))?
+        });
         admit_size(state, key, |schema| {
-            schema.is_json && excess::json_exceeds(schema, text.len(), || root.as_ref())
+            schema.is_json && excess::json_exceeds(schema, len, || excerpt.as_ref().map(|it| &it.root))
         })
         .inspect_err(|_| effect.work += REFUSAL_WORK)?;
         effect.include(state, key, |schema| {
-            let root = if schema.is_json { root.as_ref() } else { None };
-            let cost = root.map(|root| Cost::of_json(schema, key, root, text.len()));
+            let excerpt = if schema.is_json { excerpt.as_ref() } else { None };
+            let cost = excerpt.map(|excerpt| Cost::of_json(schema, key, &excerpt.root, len));
             admitted.entry(key.into()).or_default().push(cost);
-            Some((cost?, 0))
+            let (cost, effort) = (cost?, excerpt?.effort);
+            Some((if level::V6 <= state.level { with_effort(cost, len, effort) } else { cost }, 0))
         })
     });
     effect.admit(state, estimate, growth)?;
     state.local.search.admitted = admitted;
     Ok(())
+}
+
+/// Replaces the work of parsing a whole text of `len` bytes with that of reading an excerpt.
+fn with_effort(cost: Cost, len: usize, effort: Effort) -> Cost {
+    let read = (effort.parsed_bytes / 4 + effort.scan_work).min(u32::MAX as usize) as u32;
+    Cost { work: cost.work.saturating_sub(len as u32 / 4).saturating_add(read), ..cost }
 }
 
 /// Completes the account of a new index, and refuses the index if it does not fit.

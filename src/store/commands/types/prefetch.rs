@@ -7,7 +7,7 @@
 //! within a tree.
 
 use super::collection::args;
-use super::{carry, hashes, sorted_sets, streams, strings};
+use super::{carry, hashes, json, sorted_sets, streams, strings};
 use crate::numbers::{integer, parse_i64};
 use crate::table::chunks::chunk_key;
 use crate::table::collection::{Key, Reader, TREES_MAX, Tree, Type as CollectionType};
@@ -32,6 +32,7 @@ const PAGES_BYTES_MAX: usize = 16 << 20;
 /// Collects the disk reads that one batch needs in `reads`.
 pub(crate) struct Plan<'t> {
     table: &'t Table,
+    level: u64,
     reads: &'t mut Reads,
     /// The table positions of the long values that the batch will find in the cache.
     pub hits: Vec<Place>,
@@ -75,8 +76,8 @@ fn has_parts(record: &Record) -> bool {
 }
 
 impl<'t> Plan<'t> {
-    pub fn new(table: &'t Table, reads: &'t mut Reads) -> Plan<'t> {
-        Plan { table, reads, hits: Vec::new(), is_simple: true, visits: 0, is_write: false }
+    pub fn new(table: &'t Table, level: u64, reads: &'t mut Reads) -> Plan<'t> {
+        Plan { table, level, reads, hits: Vec::new(), is_simple: true, visits: 0, is_write: false }
     }
 
     /// Adds the values that a batch's commands will read. `runs_reads` says whether this replica executes the
@@ -133,7 +134,10 @@ impl<'t> Plan<'t> {
                 Some(View::Collection(collection)) if 0 < collection.page_bytes() => {
                     self.add_pages(command, index, collection.kind(), Reader::new(self.table, collection));
                 }
-                Some(View::Object(Kind::Json | Kind::Model, fields)) => {
+                Some(View::Object(Kind::Json, fields)) => fields.references().for_each(|text| {
+                    json::forecast(self.table, self.level, command, (key, text), |part| self.add_chunk(part));
+                }),
+                Some(View::Object(Kind::Model, fields)) => {
                     fields.references().for_each(|reference| self.add_chunks(reference.parts()));
                 }
                 Some(View::String(bytes)) => Reference::parse(bytes)
@@ -159,11 +163,19 @@ impl<'t> Plan<'t> {
     }
 
     fn add_chunks(&mut self, parts: impl Iterator<Item = Part>) {
-        for key in parts.map(|part| chunk_key(part.chunk)) {
-            let place = self.table.place(&key);
-            let Some(chunk) = self.table.peek(place, &key).filter(|_| !self.is_full()) else { return };
-            self.add(place, chunk);
+        for part in parts {
+            if self.is_full() {
+                return;
+            }
+            self.add_chunk(part);
         }
+    }
+
+    /// Returns whether the chunk can be read without waiting.
+    fn add_chunk(&mut self, part: Part) -> bool {
+        let key = chunk_key(part.chunk);
+        let place = self.table.place(&key);
+        !self.is_full() && self.table.peek(place, &key).is_some_and(|chunk| self.add(place, chunk))
     }
 
     /// Adds the chunks that a command reads from a large string. Most commands read none: their reply has

@@ -4,12 +4,13 @@
 //! while, for clients that are still reading it. A record's *weight* is its logical size in bytes.
 
 use super::packed::Packed;
-use super::summaries::BlockSummaries;
+use super::summaries::Summaries;
 use super::{CHUNK, HOLD, PREFIX, UPLOAD, chunk_key, reference_in};
 use crate::table::fields::Fields;
 use crate::table::record::{Kind, RECORD_OVERHEAD, Record, View};
 use quorate_core::base::Stamp;
-use quorate_resp::blob::Reference;
+use quorate_resp::blob::{Part, Reference};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The kind of record that refers to a chunk.
@@ -63,7 +64,7 @@ pub(crate) struct Index {
     records: usize,
     expiring: usize,
     recent: Recent,
-    pub summaries: BlockSummaries,
+    pub summaries: RefCell<Summaries>,
 }
 
 /// The changes since unused chunks were last collected. Every entry ends with a collection, so no snapshot
@@ -179,7 +180,7 @@ impl Index {
     /// Counts references that a key has gained (`change` is 1) or lost (-1).
     #[inline]
     pub fn count_values<'r>(&mut self, references: impl Iterator<Item = Reference<'r>>, change: i64) {
-        references.for_each(|reference| self.count(User::Key, reference, change));
+        references.for_each(|reference| self.count(User::Key, reference.parts(), change));
     }
 
     /// Call it before a record changes in place, and `after_change` afterwards. The cost follows the change, not the record's size.
@@ -202,12 +203,35 @@ impl Index {
             && let Some(user) = user_of(record)
         {
             let [old, new] = old.unwrap_or_default().difference(new.unwrap_or_default());
-            self.count(user, new, 1);
-            self.count(user, old, -1);
+            self.count(user, new.parts(), 1);
+            self.count(user, old.parts(), -1);
         }
-        for (reference, change) in record.fields_mut().map(Fields::take_changes).unwrap_or_default() {
-            self.count(User::Key, Reference::parse(&reference).unwrap_or_default(), change);
+        let changes = record.fields_mut().map(Fields::take_changes).unwrap_or_default();
+        match &changes[..] {
+            [(new, 1), (old, -1)] if record.kind() == Kind::Json as u8 => {
+                self.count_edit([old, new].map(|bytes| Reference::parse(bytes).unwrap_or_default()));
+            }
+            _ => changes.iter().for_each(|(reference, change)| {
+                self.count(User::Key, Reference::parse(reference).unwrap_or_default().parts(), *change);
+            }),
         }
+    }
+
+    /// Counts only the parts in which two versions of a key's value differ. An edit keeps the order of the
+    /// old parts, and its new chunks have higher ids. Any other change is counted correctly, but in full.
+    fn count_edit(&mut self, [old, new]: [Reference<'_>; 2]) {
+        let [old, new] = old.difference(new);
+        let newest = old.parts().map(|part| part.chunk).max();
+        let (mut old, mut removed) = (old.parts().peekable(), Vec::new());
+        let is_added = |part: &Part| {
+            if newest < Some(part.chunk) {
+                return true;
+            }
+            removed.extend(std::iter::from_fn(|| old.next_if(|old| old != part)));
+            old.next().is_none()
+        };
+        self.count(User::Key, new.parts().filter(is_added), 1);
+        self.count(User::Key, removed.into_iter().chain(old), -1);
     }
 
     #[inline]
@@ -224,7 +248,7 @@ impl Index {
                 if let Some(reference) = Reference::parse(bytes)
                     && let Some(user) = user_of(record)
                 {
-                    self.count(user, reference, change);
+                    self.count(user, reference.parts(), change);
                 }
             }
             View::Hash(fields) | View::Object(_, fields) => self.count_values(fields.references(), change),
@@ -257,7 +281,7 @@ impl Index {
             [super::USES, ..] => _ = self.uses.remove(record.key()),
             [CHUNK, id @ ..] => {
                 let Ok(id) = id.try_into().map(u64::from_le_bytes) else { return };
-                self.summaries.0.remove(&id);
+                self.summaries.get_mut().remove(id);
                 self.recent.created += usize::from(is_added && self.is_active);
                 self.change(id, |usage| {
                     (usage.weight, usage.packed) = (if is_added { record.weight() } else { 0 }, 0)
@@ -267,8 +291,8 @@ impl Index {
         }
     }
 
-    fn count(&mut self, user: User, reference: Reference<'_>, change: i64) {
-        let mut parts = reference.parts().peekable();
+    fn count(&mut self, user: User, parts: impl Iterator<Item = Part>, change: i64) {
+        let mut parts = parts.peekable();
         while let Some(part) = parts.next() {
             // A run of zeros repeats one chunk thousands of times.
             let repeats = 1 + std::iter::from_fn(|| parts.next_if_eq(&part)).count();
@@ -300,6 +324,9 @@ impl Index {
         let after = *usage;
         if after == Usage::default() {
             self.chunks.remove(&id);
+        }
+        if 0 < before.owners && after.owners == 0 {
+            self.summaries.get_mut().remove(id);
         }
         let used_weight = self.used_len(id).map(|len| (chunk_key(id).len() + len) as u64 + RECORD_OVERHEAD);
         let is_overlong = used_weight.is_some_and(|used| used < after.weight);

@@ -178,3 +178,27 @@ fn the_results_of_a_search_need_no_more_than_the_slack() {
         EXCESS_BYTES_MAX,
     );
 }
+
+#[test]
+fn a_json_path_fetches_only_the_chunks_that_it_touches() {
+    let turns = Vec::from_iter((0..20_000).map(|n| format!(r#"{{"text":"{}","n":{n}}}"#, "y".repeat(40))));
+    let text = format!(r#"{{"first":1,"turns":[{}],"last":2}}"#, turns.join(","));
+    let mut host = Host::new(0);
+    call(&mut host.store, Stamp(1), 0, &[argv("JSON.SET d $"), vec![text.into()]].concat());
+    host.take_snapshot(|_| ());
+    let mut host = host.recovered();
+    // After a restart, the first path to the end must read all 19 chunks.
+    for (line, reply, fetched_max) in [
+        ("JSON.GET d $.first", r#""[1]""#, 1),
+        ("JSON.GET d $.last", r#""[2]""#, 19),
+        ("JSON.GET d $.last", r#""[2]""#, 2),
+        ("JSON.ARRLEN d $.turns", "[:20000]", 2),
+        ("JSON.ARRAPPEND d $.turns 7", "[:20001]", 2),
+        ("JSON.ARRPOP d $.turns", r#"["7"]"#, 6),
+        ("JSON.NUMINCRBY d $.turns[9000].n 1", r#""[9001]""#, 2),
+    ] {
+        let (got, [fetched, blocking]) = host.ask(line);
+        assert!(got == reply && (1..=fetched_max).contains(&fetched), "{line}: {got} {fetched}");
+        assert_eq!(blocking, 0, "{line}");
+    }
+}

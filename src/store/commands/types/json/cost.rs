@@ -1,11 +1,14 @@
 //! [`Cost`]: counts the work that a JSON command has done so far. Changing any number here needs a new feature level.
 //!
 //! A parsed document counts one unit of work per byte, and an argument a quarter of that. Either counts at
-//! least 16 for each `[` and `{`. Scanned or skipped text counts a quarter of a unit per byte.
+//! least 16 for each `[` and `{`. Scanned text counts a quarter of a unit per byte. So does the text that `splice` skips,
+//! while an excerpt skips it for far less (`views::json::scan`).
 
-use super::{Json, Path};
+use super::{Json, Path, Revision};
 use crate::commands::state::State;
 use crate::commands::syntax;
+use crate::commands::views::blob::Value;
+use crate::commands::views::json::excerpt::{Effort, WHOLE_BYTES_MAX, count_containers};
 use crate::commands::views::json::level3;
 use crate::commands::views::json::parser::Dialect;
 use crate::commands::work::WORK_MAX;
@@ -20,12 +23,14 @@ const CONTAINER_WORK: usize = 16;
 /// bytes.
 const ARGUMENT_BYTES_PER_WORK: usize = 4;
 const SCANNED_BYTES_PER_WORK: usize = 4;
+/// The work of keeping a piece of a text, in every step that goes through its reference.
+const PIECE_WORK: usize = 8;
 const PATH_BYTE_WORK: usize = 4;
 /// The work that equals one unit of `Reply::looked_at`.
 const LOOK_WORK: usize = 32;
 
-/// A key and its document's text, as it is stored.
-type KeyedText<'a> = (&'a [u8], Vec<u8>);
+/// A key and its document's new text.
+type KeyedText<'a> = (&'a [u8], Revision);
 
 /// How the search indexes charge for a write, between computing a document and storing it. `search` supplies the functions.
 #[derive(Clone, Copy)]
@@ -48,10 +53,6 @@ pub(super) struct Cost {
     /// All work other than parsing stored documents and visiting values. Invariant: 0 below
     /// `level::V4`.
     other_work: usize,
-}
-
-fn container_work(text: &[u8]) -> usize {
-    CONTAINER_WORK * text.iter().filter(|byte| matches!(byte, b'[' | b'{')).count()
 }
 
 impl Cost {
@@ -99,7 +100,7 @@ impl Cost {
     /// Counts the work of parsing an argument, and returns it. Each further copy of the argument costs that
     /// work again.
     pub fn add_argument(&mut self, text: &[u8]) -> usize {
-        let work = container_work(text).max(text.len() / ARGUMENT_BYTES_PER_WORK);
+        let work = (CONTAINER_WORK * count_containers(text)).max(text.len() / ARGUMENT_BYTES_PER_WORK);
         self.add(work);
         work
     }
@@ -110,14 +111,28 @@ impl Cost {
         self.add(VISIT_WORK * document.item_count());
         document.clone()
     }
+    pub fn add_revision(&mut self, new_bytes: usize, pieces: usize) {
+        self.add(new_bytes / SCANNED_BYTES_PER_WORK + PIECE_WORK * pieces);
+    }
+    /// Whether commands parse only the parts of this text that they need.
+    pub fn takes_excerpt_of(&self, text: Value<'_>) -> bool {
+        level::V6 <= self.level && WHOLE_BYTES_MAX < text.len()
+    }
+    pub fn add_excerpt(&mut self, effort: Effort) -> Outcome {
+        self.add(effort.scan_work);
+        self.add_parsed(effort.parsed_bytes, effort.parsed_containers)
+    }
     pub fn add_document(&mut self, text: &[u8]) -> Outcome {
-        self.parsed_bytes += text.len();
+        self.add_parsed(text.len(), count_containers(text))
+    }
+    fn add_parsed(&mut self, bytes: usize, containers: usize) -> Outcome {
+        self.parsed_bytes += bytes;
         if WORK_MAX < self.parsed_bytes as u64 {
             return Err(CommandError::limit(format!(
                 "ERR the documents exceed {WORK_MAX} bytes together; use fewer keys"
             )));
         }
-        self.add(container_work(text).saturating_sub(text.len()));
+        self.add((CONTAINER_WORK * containers).saturating_sub(bytes));
         Ok(())
     }
     /// Fails if a command on many keys has done too much work to go on to the next key.

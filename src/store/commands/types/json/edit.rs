@@ -1,11 +1,13 @@
 //! The writes that change each matching value of one type in place: `JSON.CLEAR`, `TOGGLE`, `STRAPPEND`, `ARRPOP`, `ARRINSERT` and `ARRTRIM`.
 
 use super::write::{arguments, check_copies, locate, outermost, store};
-use super::{Cost, Json, load, no_key, no_path};
+use super::{Cost, Extent, Json, Need, load, no_key, no_path};
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::types::collection::args::too_many;
 use crate::commands::types::strings::next;
+use crate::commands::views::json::members::Members;
+use crate::commands::views::json::need::Span;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use quorate_resp::Op;
@@ -47,44 +49,58 @@ impl Edit {
         }
     }
 
+    /// Adds what the edit needs of each value. An array can be cut only next to an element that is needed.
+    fn add_needs(&self, need: &mut Need) {
+        need.extend_to(Extent::Outline);
+        match *self {
+            Edit::Clear | Edit::Toggle | Edit::Append(_) => {}
+            Edit::Pop(index) => need.elements(Span::at(index)).extend_to(Extent::Whole),
+            Edit::Insert(index, _) => need.elements(Span::at(index)).extend_to(Extent::Place),
+            Edit::Trim(start, stop) => {
+                [start, stop].into_iter().for_each(|at| need.elements(Span::at(at)).extend_to(Extent::Place));
+            }
+        }
+    }
+
     /// `None` if the value has another type.
     fn apply(&self, value: &mut Json) -> Result<Option<Edited>, CommandError> {
-        Ok(Some(match (self, value) {
-            (Edit::Clear, value) => {
-                match (value.child_count(), value.as_f64()) {
-                    (Some(count @ 1..), _) => value.remove_children(0..count),
-                    (_, Some(number)) if number != 0.0 => *value = Json::Integer(0),
+        Ok(Some(match (self, value.array_len(), value) {
+            (Edit::Clear, len, value) => {
+                *value = match (len, value.child_count(), value.as_f64()) {
+                    (Some(1..), ..) => Json::Array(Vec::new()),
+                    (_, Some(1..), _) => Json::Object(Members::default()),
+                    (.., Some(number)) if number != 0.0 => Json::Integer(0),
                     _ => return Ok(None),
-                }
+                };
                 Edited::Length(0)
             }
-            (Edit::Toggle, Json::Bool(value)) => {
+            (Edit::Toggle, _, Json::Bool(value)) => {
                 *value = !*value;
                 Edited::Boolean(*value)
             }
-            (Edit::Append(tail), Json::String(text)) => {
+            (Edit::Append(tail), _, Json::String(text)) => {
                 *text = [&**text, tail].concat().into();
                 Edited::Length(text.len())
             }
-            (Edit::Pop(_), Json::Array(elements)) if elements.is_empty() => Edited::Nothing,
-            (Edit::Pop(index), Json::Array(elements)) => {
-                let at = from_start(*index, elements.len()).clamp(0, elements.len() as i64 - 1);
-                Edited::Popped(elements.remove(at as usize).to_text())
+            (Edit::Pop(_), Some(0), _) => Edited::Nothing,
+            (Edit::Pop(index), Some(len), array) => {
+                let at = from_start(*index, len).clamp(0, len as i64 - 1) as usize;
+                let popped = array.child(at).map(Json::to_text).unwrap_or_default();
+                array.splice(at..at + 1, Vec::new());
+                Edited::Popped(popped)
             }
-            (Edit::Insert(index, values), Json::Array(elements)) => {
-                let at = usize::try_from(from_start(*index, elements.len()))
-                    .ok()
-                    .filter(|at| *at <= elements.len());
+            (Edit::Insert(index, values), Some(len), array) => {
+                let at = usize::try_from(from_start(*index, len)).ok().filter(|at| *at <= len);
                 let at = at.ok_or(CommandError::text("ERR index out of bounds"))?;
-                elements.splice(at..at, values.iter().cloned());
-                Edited::Length(elements.len())
+                array.splice(at..at, values.clone());
+                Edited::Length(len + values.len())
             }
-            (Edit::Trim(start, stop), Json::Array(elements)) => {
-                let [start, stop] =
-                    [start, stop].map(|index| from_start(*index, elements.len()).max(0) as usize);
-                elements.truncate(stop + 1);
-                elements.drain(..start.min(elements.len()));
-                Edited::Length(elements.len())
+            (Edit::Trim(start, stop), Some(len), array) => {
+                let [start, stop] = [start, stop].map(|index| from_start(*index, len).max(0) as usize);
+                let end = len.min(stop + 1);
+                array.splice(end..len, Vec::new());
+                array.splice(0..start.min(end), Vec::new());
+                Edited::Length(end.saturating_sub(start))
             }
             _ => return Ok(None),
         }))
@@ -123,7 +139,8 @@ pub(super) fn run(
         (Op::JsonArrtrim, [start, stop], []) => Edit::Trim(*start, *stop),
         _ => return Err(too_many(op)),
     };
-    let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
+    let mut document = load(state, key, cost, |need| need.add_with(&path, |need| edit.add_needs(need)))?
+        .ok_or_else(no_key)?;
     let found = locate(&path, &path.segments, &document, cost)?;
     let locations =
         if op == Op::JsonClear { outermost(found.iter().collect()) } else { found.iter().collect() };
@@ -142,7 +159,7 @@ pub(super) fn run(
         state.entry.reserve.admit(each.clone().map(|result| bytes(result) + 24).sum(), state.level)?;
     }
     if 0 < changed {
-        store(state, key, document, event, cost.indexing)?;
+        store(state, key, document, event, cost)?;
     }
     let write = |reply: &mut Reply<'_>, result: Option<&Edited>| match result {
         None | Some(Edited::Nothing) => reply.null(),

@@ -1,14 +1,21 @@
 //! The commands of RedisJSON. `views::json` has the documents and the paths.
 //!
 //! - `read`, `write`, `edit`: the commands. `cost`: their work.
-//! - `scan`, `splice`: writes at a path of names and indexes, which edit the stored text.
+//! - `revision`: stores a changed document. `forecast`: the chunks to fetch from disk.
+//! - `splice`: writes at a path of names and indexes, for short documents and older feature levels.
+//!
+//! A command says which parts of a document it needs. From `level::V6` on it then works on an excerpt with
+//! only those.
 
 mod cost;
 mod edit;
 #[cfg(test)]
+mod excerpt_tests;
+mod forecast;
+#[cfg(test)]
 mod level_tests;
 mod read;
-mod scan;
+mod revision;
 mod splice;
 #[cfg(test)]
 mod splice_tests;
@@ -17,12 +24,17 @@ mod tests;
 mod write;
 
 pub(crate) use cost::Indexing;
-pub(crate) use write::{normalize, put_text, sums_text};
+pub(crate) use forecast::forecast;
+pub(crate) use revision::{Revision, put_text};
+pub(crate) use write::{normalize, sums_text};
 
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::views::blob::Value;
+use crate::commands::views::json::excerpt::Excerpt;
+use crate::commands::views::json::need::{Extent, Need};
 use crate::commands::views::json::parser::Dialect;
+use crate::commands::views::json::scan::Scan;
 use crate::commands::views::json::{FIELD, Json, Path, joined, parse_bracketed, stored_in};
 use crate::commands::work;
 use crate::error::{CommandError, Outcome};
@@ -33,7 +45,7 @@ use quorate_core::limits::MIB;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 
-/// The size limit of a document, because every replica parses a whole document in one step. Changing it needs
+/// The size limit of a document, because every replica may parse a whole document in one step. Changing it needs
 /// a new feature level.
 const DOCUMENT_BYTES_MAX: usize = 16 * MIB;
 
@@ -61,11 +73,31 @@ fn stored<'s>(state: &'s State, key: &[u8]) -> Result<Option<Value<'s>>, Command
     Ok(state.look_object(key, Kind::Json)?.map(|fields| stored_in(&state.table, fields)))
 }
 
-fn load(state: &State, key: &[u8], cost: &mut Cost) -> Result<Option<Json>, CommandError> {
-    stored(state, key)?.map(|text| parse_stored(&state.table, text, cost)).transpose()
+/// Parses at least the parts of the document that `add_needs` adds.
+fn load(
+    state: &State,
+    key: &[u8],
+    cost: &mut Cost,
+    add_needs: impl FnOnce(&mut Need),
+) -> Result<Option<Json>, CommandError> {
+    stored(state, key)?.map(|text| parse_stored(&state.table, text, cost, add_needs)).transpose()
 }
 
-fn parse_stored(table: &Table, text: Value<'_>, cost: &mut Cost) -> Result<Json, CommandError> {
+fn parse_stored(
+    table: &Table,
+    text: Value<'_>,
+    cost: &mut Cost,
+    add_needs: impl FnOnce(&mut Need),
+) -> Result<Json, CommandError> {
+    if cost.takes_excerpt_of(text) {
+        let mut need = Need::default();
+        add_needs(&mut need);
+        if !need.is_whole()
+            && let Some(Excerpt { root, effort }) = Excerpt::read(Scan::of(table, text), &need)
+        {
+            return cost.add_excerpt(effort).map(|()| root);
+        }
+    }
     let text = joined(table, text);
     cost.add_document(&text)?;
     parse_bracketed(&text)

@@ -1,11 +1,13 @@
 //! The JSON commands that only read documents. A *legacy* path lacks the leading `$`, and gives one value
 //! instead of an array of all matches.
 
-use super::{Cost, Dialect, Json, Path, last_path, load, no_key, no_path, parse_stored, stored};
+use super::{Cost, Dialect, Extent, Json, Path, last_path, load, no_key, no_path, parse_stored, stored};
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::types::strings::next;
 use crate::commands::views::blob::Value;
+use crate::commands::views::json::need::Span;
+use crate::commands::views::json::select::{VISIT_BYTES, count};
 use crate::commands::views::json::value::{Style, Text};
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
@@ -17,6 +19,9 @@ use quorate_resp::batch::Args;
 const TOO_LONG: CommandError = CommandError::ReplyTooLong { limit: REPLY_BYTES_MAX };
 const PATHS_MAX: usize = 256;
 const WHITESPACE_BYTES_MAX: usize = 256;
+/// `JSON.ARRINDEX` parses this many elements, and then this many times more until it knows the result.
+const SEARCHED_FIRST: usize = 2;
+const SEARCHED_GROWTH: usize = 16;
 
 pub(super) fn run(
     state: &State,
@@ -33,7 +38,10 @@ pub(super) fn run(
     }
     let key = next(&mut args)?;
     let path = last_path(args, op, cost)?;
-    let document = load(state, key, cost)?;
+    let document = load(state, key, cost, |need| match op {
+        Op::JsonObjkeys => need.add_with(&path, |object| object.each().extend_to(Extent::Place)),
+        _ => need.add(&path, Extent::Outline),
+    })?;
     if op == Op::JsonType && reply.is_resp3() {
         reply.array(1);
     }
@@ -53,7 +61,7 @@ pub(super) fn run(
         (Op::JsonArrlen | Op::JsonStrlen, None) => return Err(no_path(&path, "")),
         (_, None) => reply.null(),
         (Op::JsonType, Some(value))
-        | (Op::JsonArrlen, Some(value @ Json::Array(_)))
+        | (Op::JsonArrlen, Some(value @ (Json::Array(_) | Json::Sparse(_))))
         | (Op::JsonStrlen, Some(value @ Json::String(_)))
         | (Op::JsonObjkeys | Op::JsonObjlen, Some(value @ Json::Object(_))) => describe(op, value, reply),
         (Op::JsonStrlen, _) => return Err(no_path(&path, " or not a string")),
@@ -68,8 +76,9 @@ fn describe(op: Op, value: &Json, reply: &mut Reply<'_>) {
     match (op, value) {
         (Op::JsonType, _) => reply.bulk(value.type_name().as_bytes()),
         (Op::JsonArrlen, Json::Array(elements)) => reply.count(elements.len()),
+        (Op::JsonArrlen, Json::Sparse(sparse)) => reply.count(sparse.len()),
         (Op::JsonStrlen, Json::String(text)) => reply.count(text.len()),
-        (Op::JsonObjlen, Json::Object(members)) => reply.count(members.len()),
+        (Op::JsonObjlen, Json::Object(members)) => reply.count(members.count()),
         (Op::JsonObjkeys, Json::Object(members)) => {
             reply.array(members.len());
             members.iter().for_each(|(name, _)| reply.bulk(name.as_bytes()));
@@ -90,7 +99,9 @@ fn get(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut Cost
         whole(stored, &paths[0], reply);
         return Ok(());
     }
-    let document = parse_stored(&state.table, stored, cost)?;
+    let document = parse_stored(&state.table, stored, cost, |need| {
+        paths.iter().for_each(|path| need.add(path, Extent::Whole));
+    })?;
     let is_legacy = paths.iter().all(Path::is_legacy);
     let mut found = IndexMap::new();
     for path in &paths {
@@ -161,7 +172,8 @@ fn mget(state: &State, args: Args<'_>, reply: &mut Reply<'_>, cost: &mut Cost) -
             }
             Some(stored) => {
                 cost.admit_next()?;
-                let document = parse_stored(&state.table, stored, cost)?;
+                let document =
+                    parse_stored(&state.table, stored, cost, |need| need.add(&path, Extent::Whole))?;
                 let values: Vec<&Json> =
                     path.select(&path.segments, &document, &mut cost.visits)?.values().collect();
                 if path.is_legacy() && values.is_empty() {
@@ -216,30 +228,63 @@ fn arrindex(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
     if args.next().is_some() {
         return Err(CommandError::Arity("json.arrindex".into()));
     }
-    let document = load(state, key, cost)?.ok_or_else(|| no_path(&path, ""))?;
+    let search = Search { wanted, start, stop };
+    let (stored, mut count_max) = (stored(state, key)?.ok_or_else(|| no_path(&path, ""))?, SEARCHED_FIRST);
+    let document = loop {
+        let span = Span { first: start, last: if stop == 0 { -1 } else { stop }, count_max };
+        let document = parse_stored(&state.table, stored, cost, |need| {
+            need.add_with(&path, |array| {
+                array.extend_to(Extent::Outline);
+                array.elements(span).extend_to(Extent::Whole);
+            });
+        })?;
+        let is_decided = |array: &Json| !matches!(array, Json::Sparse(_)) || search.index_in(array).is_some();
+        if !cost.takes_excerpt_of(stored)
+            || path.select(&path.segments, &document, &mut cost.visits)?.values().all(is_decided)
+        {
+            break document;
+        }
+        count_max *= SEARCHED_GROWTH;
+    };
     let selection = path.select(&path.segments, &document, &mut cost.visits)?;
     if !path.is_legacy() {
         reply.array(selection.values().len());
-    } else if selection.values().next().and_then(Json::as_array).is_none() {
+    } else if selection.values().next().and_then(Json::array_len).is_none() {
         return Err(no_path(&path, " or not an array"));
     }
     for value in selection.values().take(if path.is_legacy() { 1 } else { usize::MAX }) {
-        let Some(elements) = value.as_array() else {
-            reply.null();
-            continue;
+        let compared = match value {
+            Json::Array(elements) => elements.len(),
+            Json::Sparse(sparse) => sparse.items().len(),
+            _ => {
+                reply.null();
+                continue;
+            }
         };
-        crate::commands::views::json::select::count(
-            &mut cost.visits,
-            elements.len() * (1 + text.len() / crate::commands::views::json::select::VISIT_BYTES),
-        )?;
-        let at =
-            |index| super::edit::from_start(index, elements.len()).clamp(0, elements.len() as i64) as usize;
-        let mut range = at(start).min(elements.len().saturating_sub(1))..if stop == 0 {
-            elements.len()
-        } else {
-            at(stop)
-        };
-        reply.integer(range.find(|at| elements[*at] == wanted).map_or(-1, |at| at as i64));
+        count(&mut cost.visits, compared * (1 + text.len() / VISIT_BYTES))?;
+        reply.integer(search.index_in(value).unwrap_or(-1));
     }
     Ok(())
+}
+
+/// The arguments of `JSON.ARRINDEX`.
+struct Search {
+    wanted: Json,
+    start: i64,
+    stop: i64,
+}
+
+impl Search {
+    /// The index of the wanted value, or -1. Returns `None` if the search comes to a gap first.
+    fn index_in(&self, array: &Json) -> Option<i64> {
+        let len = array.array_len()?;
+        let at = |index| super::edit::from_start(index, len).clamp(0, len as i64) as usize;
+        for at in at(self.start).min(len.saturating_sub(1))..if self.stop == 0 { len } else { at(self.stop) }
+        {
+            if *array.child(at)? == self.wanted {
+                return Some(at as i64);
+            }
+        }
+        Some(-1)
+    }
 }

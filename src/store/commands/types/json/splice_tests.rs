@@ -10,14 +10,14 @@ use crate::tests::support::keyspace;
 use quorate_core::base::{Prng, level::V4};
 use serde_json::{Value, json};
 
-const NAMES: [&str; 6] = ["a", "ab", "", "é", "q\"", "],\\"];
+pub(super) const NAMES: [&str; 6] = ["a", "ab", "", "é", "q\"", "],\\"];
 
-fn pick<'a, T>(prng: &mut Prng, all: &'a [T]) -> &'a T {
+pub(super) fn pick<'a, T>(prng: &mut Prng, all: &'a [T]) -> &'a T {
     &all[prng.below(all.len() as u64) as usize]
 }
 
 /// A random value. Its strings contain JSON punctuation, and are up to about `bytes` long.
-fn value(prng: &mut Prng, depth: u32, bytes: u64) -> Value {
+pub(super) fn value(prng: &mut Prng, depth: u32, bytes: u64) -> Value {
     match prng.below(if depth == 0 { 3 } else { 8 }) {
         0 => pick(prng, &[json!(null), json!(true), json!(7), json!(-0.5), json!(u64::MAX), json!(i64::MAX)])
             .clone(),
@@ -47,7 +47,7 @@ fn path(prng: &mut Prng, mut at: &Value) -> String {
     path
 }
 
-fn text(store: &mut Store) -> Vec<u8> {
+pub(super) fn text(store: &mut Store) -> Vec<u8> {
     let state = &keyspace(store).state;
     stored(state, b"d").unwrap().map_or(b"[null]".into(), |text| joined(&state.table, text).into())
 }
@@ -85,7 +85,7 @@ fn an_edit_of_the_text_equals_that_of_the_parsed_document_with_or_without_summar
                 5 => &["JSON.ARRAPPEND", "d", ".a", &new],
                 _ => &["JSON.DEL", "d", &path],
             };
-            keyspace(&mut cold).state.table.blobs_mut().summaries.0.clear();
+            keyspace(&mut cold).state.table.blobs().summaries.take();
             let [a, b, c] = [&mut warm, &mut cold, &mut parsing]
                 .map(|store| (ask(store, argv), text(store), keyspace(store).state.entry.work));
             assert!(
@@ -99,11 +99,11 @@ fn an_edit_of_the_text_equals_that_of_the_parsed_document_with_or_without_summar
         }
         assert_eq!(warm.digest(), cold.digest());
         keyspace(&mut warm).state.table.check();
-        summarized += keyspace(&mut warm).state.table.blobs().summaries.0.len();
+        summarized += keyspace(&mut warm).state.table.blobs().summaries.borrow().bytes();
         ask(&mut warm, &["FLUSHALL"]);
-        assert!(keyspace(&mut warm).state.table.blobs().summaries.0.is_empty());
+        assert_eq!(keyspace(&mut warm).state.table.blobs().summaries.borrow().bytes(), 0);
     }
-    assert!(4 <= summarized, "{summarized}");
+    assert!(4 << 10 <= summarized, "{summarized}");
 }
 
 #[test]

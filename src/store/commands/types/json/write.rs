@@ -1,21 +1,20 @@
 //! The commands that change JSON documents. Unless `splice` can edit the stored text directly, a command
-//! edits a parsed copy and stores its text. A command that fails changes nothing.
+//! edits a parsed copy, or an excerpt, and stores its text. A command that fails changes nothing.
 
+use super::revision::{Revision, bracketed};
 use super::splice::Site;
 use super::{
-    Cost, DOCUMENT_BYTES_MAX, Dialect, FIELD, Indexing, Json, Path, joined, last_path, load, no_key, no_path,
+    Cost, DOCUMENT_BYTES_MAX, Dialect, Extent, Json, Need, Path, joined, last_path, load, no_key, no_path,
     stored,
 };
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
-use crate::commands::state::builder::Builder;
 use crate::commands::types::strings::next;
 use crate::commands::views::blob::Value;
 use crate::commands::views::json::path::{Segment, Selector};
 use crate::commands::views::json::select::{Locations, count, follow};
-use crate::commands::views::json::value::{DEPTH_MAX, Style, Text, too_deep};
+use crate::commands::views::json::value::{DEPTH_MAX, too_deep};
 use crate::error::{CommandError, Outcome};
-use crate::table::record::Kind;
 use indexmap::IndexMap;
 use quorate_core::base::{Arrange, SortedMap};
 use quorate_resp::Op;
@@ -132,13 +131,12 @@ fn set(
     let is_set = match (Site { state, key, path, cost }).put(&value.0, mode, event)? {
         Some(is_set) => is_set,
         None => {
-            let mut document = load_for(state, key, path, mode, cost)?;
+            let mut document = load_for(state, key, path, mode, cost, |need| match mode {
+                Mode::Merge => need.add_with(path, |need| need.add_patch(&value.0)),
+                _ => need.add(path, Extent::Place),
+            })?;
             let is_set = put(&mut document, path, value, mode, cost)?;
-            document
-                .filter(|_| is_set)
-                .map(|it| store(state, key, it, event, cost.indexing))
-                .transpose()?
-                .is_some()
+            document.filter(|_| is_set).map(|it| store(state, key, it, event, cost)).transpose()?.is_some()
         }
     };
     if is_set {
@@ -156,11 +154,22 @@ fn load_for(
     path: &Path,
     mode: Mode,
     cost: &mut Cost,
+    add_needs: impl FnOnce(&mut Need),
 ) -> Result<Option<Json>, CommandError> {
     if path.is_root() && mode != Mode::Merge {
         return Ok(stored(state, key)?.map(|_| Json::Null));
     }
-    load(state, key, cost)
+    load(state, key, cost, add_needs)
+}
+
+/// The index of a key among the keys of `JSON.MSET`, the position of a change to it, and that change's key, path and value.
+type Change<'a> = (usize, usize, [&'a [u8]; 3]);
+
+/// Adds the places that the changes of one key replace. An invalid path fails the command later.
+fn add_places(need: &mut Need, of_key: &[Change<'_>], level: u64) {
+    for path in of_key.iter().filter_map(|(.., [_, path, _])| Path::parse(path, level).ok()) {
+        need.add(&path, Extent::Place);
+    }
 }
 
 /// A document that `JSON.MSET` changes. It is held in parsed form only from its first change to its last.
@@ -179,7 +188,7 @@ struct Rewrite {
     /// The bytes added since the document's size was last checked.
     unmeasured_bytes: usize,
     /// The text to store. It is set by the last change.
-    text: Vec<u8>,
+    text: Option<Revision>,
 }
 
 /// JSON.MSET (key path value)...
@@ -208,11 +217,11 @@ fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
     for of_key in changes.chunk_by(|a, b| a.0 == b.0) {
         let (index, _, [key, ..]) = of_key[0];
         if dialect != Dialect::Level3 && 1 < of_key.len() {
-            rewrites[index].keep_original(state, key, of_key.iter().map(|(.., [_, path, _])| *path), cost)?;
+            rewrites[index].keep_original(state, key, of_key, cost)?;
         }
         for (_, position, change) in of_key {
             cost.admit_next()?;
-            applied[*position] = rewrites[index].change(state, *change, cost)?;
+            applied[*position] = rewrites[index].change(state, *change, of_key, cost)?;
         }
     }
     if matches!(state.entry.mode, crate::commands::state::Mode::Rehearsal) {
@@ -221,12 +230,12 @@ fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
     }
     let is_complete = rewrites.values().all(|rewrite| !rewrite.has_skipped);
     let changed = rewrites.into_iter().filter(|(_, rewrite)| rewrite.is_changed);
-    let texts = changed.map(|(key, rewrite)| (key, rewrite.text)).collect();
+    let texts = changed.filter_map(|(key, rewrite)| Some((key, rewrite.text?))).collect();
     let notify = |state: &mut State, key: &[u8]| state.notify(Class::Module, "json.mset", key);
     if dialect == Dialect::Level3 {
-        store_all(state, texts, cost.indexing, notify)?;
+        store_all(state, texts, cost, notify)?;
     } else {
-        store_all(state, texts, cost.indexing, |_, _| ())?;
+        store_all(state, texts, cost, |_, _| ())?;
         keys.zip(applied).filter(|(_, is_applied)| *is_applied).for_each(|(key, _)| notify(state, key));
     }
     if is_complete {
@@ -240,14 +249,14 @@ fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
 impl Rewrite {
     /// Copies the document to `original`, because RedisJSON resolves all paths before the first change. If
     /// RedisJSON would refuse a path, no copy is kept, and each path sees the earlier changes instead.
-    fn keep_original<'a>(
+    fn keep_original(
         &mut self,
         state: &State,
         key: &[u8],
-        paths: impl Iterator<Item = &'a [u8]>,
+        of_key: &[Change<'_>],
         cost: &mut Cost,
     ) -> Outcome {
-        for path in paths {
+        for (.., [_, path, _]) in of_key {
             cost.admit_next()?;
             let path = cost.parse_path(path)?;
             if path.is_root() {
@@ -257,7 +266,7 @@ impl Rewrite {
                 return Ok(());
             }
             if self.parsed.is_none() {
-                self.parsed = load(state, key, cost)?;
+                self.parsed = load(state, key, cost, |need| add_places(need, of_key, state.level))?;
             }
             let Some(root) = &self.parsed else { return Ok(()) };
             if new_member(&path).is_none()
@@ -275,6 +284,7 @@ impl Rewrite {
         &mut self,
         state: &State,
         [key, path, value]: [&[u8]; 3],
+        of_key: &[Change<'_>],
         cost: &mut Cost,
     ) -> Result<bool, CommandError> {
         let path = cost.parse_target(path)?;
@@ -285,12 +295,13 @@ impl Rewrite {
         {
             self.unmeasured_bytes = 0;
             if DOCUMENT_BYTES_MAX < 2 * document.item_count() {
-                check_size(bracketed(document).len() - 2)?;
+                check_size(bracketed(document).bytes.len() - 2)?;
             }
         }
         let value = argument(state, value, cost)?;
         if self.parsed.is_none() {
-            self.parsed = load_for(state, key, &path, Mode::Always, cost)?;
+            let add_needs = |need: &mut Need| add_places(need, of_key, state.level);
+            self.parsed = load_for(state, key, &path, Mode::Always, cost, add_needs)?;
         }
         let (set, wanted) =
             if let (Some(original), Some(root), false) = (&self.original, &mut self.parsed, path.is_root()) {
@@ -306,8 +317,9 @@ impl Rewrite {
         self.changes_left -= 1;
         if let Some(document) = self.parsed.take_if(|_| self.changes_left == 0) {
             self.original = None;
-            self.text = bracketed(&document);
-            self.text.shrink_to_fit();
+            if let Revision::Whole(text) = self.text.insert(Revision::of(state, key, document, cost)?) {
+                text.shrink_to_fit();
+            }
         }
         Ok(0 < set)
     }
@@ -473,7 +485,8 @@ fn del(state: &mut State, key: &[u8], path: &Path, cost: &mut Cost) -> Result<us
     if let Some(removed) = (Site { state, key, path, cost }).delete()? {
         return Ok(removed);
     }
-    let Some(mut document) = load_for(state, key, path, Mode::Always, cost)? else { return Ok(0) };
+    let document = load_for(state, key, path, Mode::Always, cost, |need| need.add(path, Extent::Place))?;
+    let Some(mut document) = document else { return Ok(0) };
     let removed = if path.is_root() {
         1
     } else {
@@ -485,7 +498,7 @@ fn del(state: &mut State, key: &[u8], path: &Path, cost: &mut Cost) -> Result<us
         state.remove(key);
         state.notify(Class::Module, "json.del", key);
     } else if 0 < removed {
-        store(state, key, document, "json.del", cost.indexing)?;
+        store(state, key, document, "json.del", cost)?;
     }
     Ok(removed)
 }
@@ -522,14 +535,16 @@ fn numincrby(
     if let Some(sum) = (Site { state, key, path, cost }).increment(&by)? {
         return reply_sums(path, vec![sum], reply);
     }
-    let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
+    let mut document = load(state, key, cost, |need| need.add(path, Extent::Outline))?.ok_or_else(no_key)?;
     let (mut sums, mut integer_arrays) = (Vec::new(), SortedMap::new());
-    let locations = locate(path, &path.segments, &document, cost)?;
+    let mut locations = locate(path, &path.segments, &document, cost)?;
+    if locations.iter().any(|location| depends_on_gap(&mut document, location, &by)) {
+        document = load(state, key, cost, |need| need.extend_to(Extent::Whole))?.ok_or_else(no_key)?;
+        locations = locate(path, &path.segments, &document, cost)?;
+    }
     for location in locations.iter() {
         // RedisJSON treats an integer above `i64::MAX` as a float, except in an array of integers.
-        let is_large =
-            matches!(by, Json::Unsigned(_)) || matches!(document.descend(location), Some(Json::Unsigned(_)));
-        let is_exact = !is_large
+        let is_exact = !has_large_operand(&mut document, location, &by)
             || path.dialect == Dialect::Level3
             || location.split_last().is_some_and(|(_, parent)| {
                 *integer_arrays
@@ -546,9 +561,19 @@ fn numincrby(
         });
     }
     if sums.iter().any(|sum| *sum != Json::Null) {
-        store(state, key, document, "json.numincrby", cost.indexing)?;
+        store(state, key, document, "json.numincrby", cost)?;
     }
     reply_sums(path, sums, reply)
+}
+
+fn has_large_operand(document: &mut Json, location: &[u32], by: &Json) -> bool {
+    matches!(by, Json::Unsigned(_)) || matches!(document.descend(location), Some(Json::Unsigned(_)))
+}
+
+/// Whether the sum at this location depends on elements that an excerpt lacks.
+fn depends_on_gap(document: &mut Json, location: &[u32], by: &Json) -> bool {
+    let Some((_, parent)) = location.split_last() else { return false };
+    has_large_operand(document, location, by) && matches!(document.descend(parent), Some(Json::Sparse(_)))
 }
 
 fn reply_sums(path: &Path, sums: Vec<Json>, reply: &mut Reply<'_>) -> Outcome {
@@ -603,25 +628,21 @@ fn arrappend(
     if let Some(length) = (Site { state, key, path, cost }).append(&values)? {
         return reply_lengths(path, vec![Some(length)], reply);
     }
-    let mut document = load(state, key, cost)?.ok_or_else(no_key)?;
+    let mut document = load(state, key, cost, |need| need.add(path, Extent::Outline))?.ok_or_else(no_key)?;
     let locations = locate(path, &path.segments, &document, cost)?;
-    let is_array = |location: &&[u32]| matches!(document.descend(location), Some(Json::Array(_)));
+    let is_array = |location: &&[u32]| document.descend(location).is_some_and(|it| it.array_len().is_some());
     let arrays: Vec<&[u32]> = locations.iter().filter(is_array).collect();
     check_copies(&arrays, 1 + values.iter().map(Json::depth).max().unwrap_or(0), size, cost)?;
     let mut copies = repeat_n(values, arrays.len());
     let append = |location: &[u32]| {
-        let Some(Json::Array(elements)) = document.descend(location) else { return None };
-        let copy = copies.next()?;
-        // Growing the array by doubling could double the memory of the whole document.
-        if elements.capacity() < elements.len() + copy.len() {
-            elements.reserve_exact(copy.len() + elements.len() / 8);
-        }
-        elements.extend(copy);
-        Some(elements.len())
+        let array = document.descend(location)?;
+        let len = array.array_len()?;
+        array.splice(len..len, copies.next()?);
+        array.array_len()
     };
     let lengths: Vec<Option<usize>> = locations.iter().map(append).collect();
     if !arrays.is_empty() {
-        store(state, key, document, "json.arrappend", cost.indexing)?;
+        store(state, key, document, "json.arrappend", cost)?;
     }
     reply_lengths(path, lengths, reply)
 }
@@ -641,74 +662,57 @@ fn reply_lengths(path: &Path, lengths: Vec<Option<usize>>, reply: &mut Reply<'_>
     Ok(())
 }
 
-/// Serialises the document in its stored form, which is enclosed in `[` and `]`. The text is cut short if it
-/// exceeds the size limit.
-fn bracketed(document: &Json) -> Vec<u8> {
-    let mut text = Text::new(Style::default(), DOCUMENT_BYTES_MAX + 2);
-    text.array([document]);
-    text.bytes
-}
-
 pub(super) fn store(
     state: &mut State,
     key: &[u8],
     document: Json,
     event: &'static str,
-    indexing: Indexing,
+    cost: &mut Cost,
 ) -> Outcome {
-    let text = bracketed(&document);
-    drop(document);
-    store_all(state, vec![(key, text)], indexing, |state, key| state.notify(Class::Module, event, key))
+    let text = Revision::of(state, key, document, cost)?;
+    store_all(state, vec![(key, text)], cost, |state, key| state.notify(Class::Module, event, key))
 }
 
 /// The bytes that replacing a stored text frees. Chunks that `COPY` has shared stay.
-fn freed_by(state: &State, text: Value<'_>) -> usize {
-    match text {
-        Value::Large(reference) if Dialect::at(state.level) != Dialect::Level3 => reference
-            .parts()
+fn freed_by(state: &State, old: Value<'_>, new: &Revision) -> usize {
+    match old {
+        Value::Large(reference) if Dialect::at(state.level) != Dialect::Level3 => new
+            .dropped_from(reference)
             .filter(|part| !state.table.blobs().is_shared(part.chunk))
             .map(|part| part.len)
             .sum(),
-        _ => text.len(),
+        _ => old.len(),
     }
 }
 
 /// Stores all texts or none, and calls `notify` after each. A key keeps its expiry.
 fn store_all(
     state: &mut State,
-    texts: Vec<(&[u8], Vec<u8>)>,
-    indexing: Indexing,
+    texts: Vec<(&[u8], Revision)>,
+    cost: &Cost,
     notify: impl Fn(&mut State, &[u8]),
 ) -> Outcome {
     let (mut added, mut freed) = (0, 0);
     for (key, text) in &texts {
         check_size(text.len() - 2)?;
-        added += text.len();
-        freed += stored(state, key)?.map_or(0, |old| freed_by(state, old));
+        added += text.new_bytes();
+        freed += stored(state, key)?.map_or(0, |old| freed_by(state, old, text));
     }
     // A path can copy one argument to many places, so the length of the command does not bound the growth.
     if state.entry.memory_max != 0 && state.is_full_by(added.saturating_sub(freed) as u64) {
         return Err(state.out_of_memory());
     }
-    (indexing.admit)(state, &texts, added.saturating_sub(freed) as u64)?;
+    (cost.indexing.admit)(state, &texts, added.saturating_sub(freed) as u64)?;
     for (key, text) in texts {
-        put_text(state, key, &text);
+        text.store(state, key);
         notify(state, key);
     }
     Ok(())
 }
 
-/// Stores a text in the form that `bracketed` returns.
-pub(crate) fn put_text(state: &mut State, key: &[u8], text: &[u8]) {
-    let mut builder = Builder::default();
-    builder.push(state, text);
-    let value = builder.finish(state);
-    state.put_object_field(key, Kind::Json, FIELD, &value);
-}
-
 /// Converts any JSON text to the form that `put_text` expects.
 pub(crate) fn normalize(text: &mut Vec<u8>) -> Outcome {
     check_size(text.len())?;
-    *text = bracketed(&Json::parse(text)?);
+    *text = bracketed(&Json::parse(text)?).bytes;
     check_size(text.len() - 2)
 }

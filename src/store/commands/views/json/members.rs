@@ -8,7 +8,7 @@ pub(super) const LISTED_MAX: usize = 16;
 
 pub(super) type Member = (Box<str>, Json);
 
-/// Invariant: the names are distinct.
+/// Invariant: the names are distinct, apart from those of gaps, which are empty. Only `Listed` has gaps.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Members {
     Listed(Box<[Member]>),
@@ -21,7 +21,30 @@ impl Default for Members {
     }
 }
 
+fn has_gap(list: &[Member]) -> bool {
+    list.iter().any(|(_, value)| value.is_gap())
+}
+
+fn position_in(list: &[Member], name: &str) -> Option<usize> {
+    list.iter().position(|member| *member.0 == *name && !member.1.is_gap())
+}
+
 impl Members {
+    pub(super) fn of_excerpt(list: Vec<Member>) -> Members {
+        if list.len() <= LISTED_MAX || has_gap(&list) {
+            return Members::Listed(list.into());
+        }
+        Members::Hashed(Box::new(list.into_iter().collect()))
+    }
+
+    /// The number of members, including those in gaps.
+    pub(crate) fn count(&self) -> usize {
+        match self {
+            Members::Listed(list) => list.iter().map(|(_, value)| value.stands_for()).sum(),
+            Members::Hashed(map) => map.len(),
+        }
+    }
+    /// The number of positions. A gap takes one.
     pub fn len(&self) -> usize {
         match self {
             Members::Listed(list) => list.len(),
@@ -34,7 +57,7 @@ impl Members {
 
     pub(crate) fn position(&self, name: &str) -> Option<usize> {
         match self {
-            Members::Listed(list) => list.iter().position(|member| *member.0 == *name),
+            Members::Listed(list) => position_in(list, name),
             Members::Hashed(map) => map.get_index_of(name),
         }
     }
@@ -54,12 +77,13 @@ impl Members {
     pub(crate) fn entry(&mut self, name: Box<str>) -> &mut Json {
         if let Members::Listed(list) = self
             && list.len() == LISTED_MAX
+            && !has_gap(list)
         {
             *self = Members::Hashed(Box::new(std::mem::take(list).into_iter().collect()));
         }
         match self {
             Members::Listed(list) => {
-                let at = list.iter().position(|member| member.0 == name).unwrap_or(list.len());
+                let at = position_in(list, &name).unwrap_or(list.len());
                 if at == list.len() {
                     *list = std::mem::take(list).into_iter().chain([(name, Json::Null)]).collect();
                 }

@@ -1,6 +1,7 @@
 //! JSON documents and their paths.
 //!
-//! - `value`, `members`: a parsed document.
+//! - `value`, `members`, `sparse`: a parsed document.
+//! - `need`: the parts of a document that paths lead to. `excerpt` parses only those, and `scan` skips the rest.
 //! - `path`, `parser`, `level3`, `ambiguous`: paths. `select`, `filter`: their evaluation.
 //!
 //! A document is a record of `Kind::Json` with one field, which holds its compact text in square brackets, in
@@ -8,12 +9,16 @@
 //! parses nothing.
 
 mod ambiguous;
+pub(crate) mod excerpt;
 mod filter;
 pub(crate) mod level3;
 pub(crate) mod members;
+pub(crate) mod need;
 pub(crate) mod parser;
 pub(crate) mod path;
+pub(crate) mod scan;
 pub(crate) mod select;
+mod sparse;
 pub(crate) mod value;
 
 pub(crate) use path::Path;
@@ -25,7 +30,9 @@ use crate::error::CommandError;
 use crate::table::Table;
 use crate::table::fields::Fields;
 use crate::table::record::{Kind, Record, View};
+use excerpt::Excerpt;
 use quorate_core::base::level;
+use scan::Scan;
 use std::borrow::Cow;
 
 pub(crate) const FIELD: &[u8] = b"json";
@@ -34,6 +41,16 @@ pub(crate) const FIELD: &[u8] = b"json";
 pub(crate) fn document(table: &Table, record: &Record) -> Option<Json> {
     let View::Object(Kind::Json, fields) = record.view() else { return None };
     parse_bracketed(&joined(table, stored_in(table, fields))).ok()
+}
+
+/// Like [`document`], with only the parts that these paths look at.
+pub(crate) fn excerpt<'p>(
+    table: &Table,
+    record: &Record,
+    paths: impl Iterator<Item = &'p Path>,
+) -> Option<Excerpt> {
+    let View::Object(Kind::Json, fields) = record.view() else { return None };
+    Excerpt::of_paths(Scan::of(table, stored_in(table, fields)), paths)
 }
 
 /// The number of bytes that [`document`] parses.

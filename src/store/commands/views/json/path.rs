@@ -170,6 +170,10 @@ impl Path {
         };
         self.segments.iter().all(is_simple).then(|| 2 + self.text.len() / VISIT_BYTES)
     }
+    /// Whether a filter looks at more than the value that it tests.
+    pub(super) fn looks_everywhere(&self) -> bool {
+        !self.ambiguous.is_empty() || self.segments.iter().any(Segment::has_absolute_query)
+    }
     /// Whether it has only names and indexes.
     pub fn is_static(&self) -> bool {
         self.segments.iter().all(Segment::is_static)
@@ -180,5 +184,31 @@ impl Segment {
     /// Whether it is one name or one index.
     pub fn is_static(&self) -> bool {
         !self.is_recursive && matches!(*self.selectors, [Selector::Name(_) | Selector::Index(_)])
+    }
+    fn has_absolute_query(&self) -> bool {
+        self.selectors.iter().any(|it| matches!(it, Selector::Filter(filter) if filter.has_absolute_query()))
+    }
+}
+
+impl Filter {
+    fn has_absolute_query(&self) -> bool {
+        match self {
+            Filter::Any(filters) | Filter::All(filters) => filters.iter().any(Filter::has_absolute_query),
+            Filter::Not(filter) => filter.has_absolute_query(),
+            Filter::Exists(operand) => operand.has_absolute_query(),
+            Filter::Compare(left, _, right) => left.has_absolute_query() || right.has_absolute_query(),
+        }
+    }
+}
+
+impl Operand {
+    fn has_absolute_query(&self) -> bool {
+        match self {
+            Operand::Query { is_absolute, segments, .. } => {
+                *is_absolute || segments.iter().any(Segment::has_absolute_query)
+            }
+            Operand::Call(_, argument) => argument.has_absolute_query(),
+            Operand::Literal(_) | Operand::Nothing => false,
+        }
     }
 }

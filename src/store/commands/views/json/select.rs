@@ -182,13 +182,15 @@ impl<'a> Walk<'a, '_> {
                 }
                 members.position(name).map_or((0, 0, 0), |at| (at as i64, 0, 1))
             }
-            (&Selector::Index(index), Json::Array(_)) if (-len..len).contains(&index) => {
+            (&Selector::Index(index), Json::Array(_) | Json::Sparse(_)) if (-len..len).contains(&index) => {
                 (from_start(index), 0, 1)
             }
             // RedisJSON clamps an index that lies before the first element.
-            (Selector::Index(..0), Json::Array(_)) if self.dialect == Dialect::Redis => (0, 0, len.min(1)),
+            (Selector::Index(..0), Json::Array(_) | Json::Sparse(_)) if self.dialect == Dialect::Redis => {
+                (0, 0, len.min(1))
+            }
             // RFC 9535, section 2.3.4.2.2.
-            (&Selector::Slice { start, end, step }, Json::Array(_)) if step != 0 => {
+            (&Selector::Slice { start, end, step }, Json::Array(_) | Json::Sparse(_)) if step != 0 => {
                 let (near, far) = if 0 < step { (0, len) } else { (len - 1, -1) };
                 let bound = |index| from_start(index).clamp(near.min(far), near.max(far));
                 let (start, end) = (start.map_or(near, bound), end.map_or(far, bound));

@@ -1,10 +1,12 @@
 //! [`Json`]: a parsed JSON value whose objects keep the order of their members. It takes up to about 16 times the memory of its text.
 
 use super::members::{LISTED_MAX, Member, Members};
+use super::sparse::Sparse;
 use crate::error::CommandError;
 use indexmap::IndexMap;
 use quorate_core::base::Arrange;
-use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use std::ops::Range;
 
 /// The maximum nesting depth of arrays and objects. This is also the limit of the parser, so every stored
 /// document can be read again.
@@ -22,6 +24,12 @@ pub(crate) enum Json {
     String(Box<str>),
     Array(Vec<Json>),
     Object(Members),
+    /// An array with gaps. This and the next two occur only in an `excerpt`.
+    Sparse(Box<Sparse>),
+    /// A value that has not been parsed, by its range in the stored text.
+    Unread(Range<u32>),
+    /// Consecutive members or elements that have not been parsed, by their range and their number.
+    Gap(Range<u32>, u32),
 }
 
 const _: () = assert!(size_of::<Json>() <= 24);
@@ -46,6 +54,19 @@ impl Json {
             cause if cause.starts_with("recursion limit") => too_deep(),
             cause => CommandError::text(format!("ERR invalid JSON: {cause}")),
         })
+    }
+    /// Parses the value with which the text begins, and returns it with its length.
+    pub(super) fn parse_first(text: &[u8]) -> Option<(Json, usize)> {
+        let mut source = serde_json::Deserializer::from_slice(text);
+        let value = Reader::default().deserialize(&mut source).ok()?;
+        Some((value, source.into_iter::<IgnoredAny>().byte_offset()))
+    }
+    pub(super) fn is_gap(&self) -> bool {
+        matches!(self, Json::Gap(..))
+    }
+    /// The number of members or elements that this item of a container stands for.
+    pub(super) fn stands_for(&self) -> usize {
+        if let Json::Gap(_, count) = self { *count as usize } else { 1 }
     }
     pub fn as_f64(&self) -> Option<f64> {
         match self {
@@ -79,6 +100,14 @@ impl Json {
     pub fn as_array(&self) -> Option<&[Json]> {
         if let Json::Array(elements) = self { Some(elements) } else { None }
     }
+    /// Returns `None` unless the value is an array.
+    pub(crate) fn array_len(&self) -> Option<usize> {
+        match self {
+            Json::Array(elements) => Some(elements.len()),
+            Json::Sparse(sparse) => Some(sparse.len()),
+            _ => None,
+        }
+    }
     /// The reply of `JSON.TYPE`.
     pub(crate) fn type_name(&self) -> &'static str {
         match self {
@@ -87,14 +116,16 @@ impl Json {
             Json::Integer(_) | Json::Unsigned(_) => "integer",
             Json::Float(_) => "number",
             Json::String(_) => "string",
-            Json::Array(_) => "array",
+            Json::Array(_) | Json::Sparse(_) => "array",
             Json::Object(_) => "object",
+            Json::Unread(_) | Json::Gap(..) => "unread",
         }
     }
     /// The element or member at this position.
-    pub(super) fn child(&self, at: usize) -> Option<&Json> {
+    pub(crate) fn child(&self, at: usize) -> Option<&Json> {
         match self {
             Json::Array(elements) => elements.get(at),
+            Json::Sparse(sparse) => sparse.get(at),
             Json::Object(members) => members.at(at).map(|(_, value)| value),
             _ => None,
         }
@@ -102,9 +133,8 @@ impl Json {
     /// Returns `None` unless the value is an array or an object.
     pub(crate) fn child_count(&self) -> Option<usize> {
         match self {
-            Json::Array(elements) => Some(elements.len()),
             Json::Object(members) => Some(members.len()),
-            _ => None,
+            _ => self.array_len(),
         }
     }
     pub(super) fn children(&self) -> impl Iterator<Item = &Json> {
@@ -114,6 +144,7 @@ impl Json {
     pub(crate) fn descend(&mut self, location: &[u32]) -> Option<&mut Json> {
         location.iter().try_fold(self, |value, at| match value {
             Json::Array(elements) => elements.get_mut(*at as usize),
+            Json::Sparse(sparse) => sparse.get_mut(*at as usize),
             Json::Object(members) => members.at_mut(*at as usize),
             _ => None,
         })
@@ -129,11 +160,28 @@ impl Json {
     }
     /// Removes the children at these ascending positions in one pass, because each single removal would shift the later ones.
     pub(crate) fn remove_children(&mut self, positions: impl Iterator<Item = usize>) {
+        if let Json::Sparse(sparse) = self {
+            return sparse.remove(positions);
+        }
         let (mut positions, mut all) = (positions.peekable(), 0..);
         let mut keeps = || all.next().is_some_and(|at| positions.next_if_eq(&at).is_none());
         match self {
             Json::Array(elements) => elements.retain(|_| keeps()),
             Json::Object(members) => members.retain(keeps),
+            _ => {}
+        }
+    }
+    /// Replaces a range of an array's elements.
+    pub(crate) fn splice(&mut self, range: Range<usize>, new: Vec<Json>) {
+        match self {
+            Json::Array(elements) => {
+                // Growing the array by doubling could double the memory of the whole document.
+                if elements.capacity() < elements.len() + new.len() {
+                    elements.reserve_exact(new.len() + elements.len() / 8);
+                }
+                elements.splice(range, new);
+            }
+            Json::Sparse(sparse) => sparse.splice(range, new),
             _ => {}
         }
     }
@@ -165,6 +213,8 @@ impl Json {
 /// JSON text that is being written. Writing stops soon after `bytes` exceeds the limit.
 pub(crate) struct Text<'a> {
     pub bytes: Vec<u8>,
+    /// What an excerpt has left unparsed: ranges of the stored text, each with its position in `bytes`.
+    pub unread: Vec<(usize, Range<usize>)>,
     style: Style<'a>,
     limit: usize,
     depth: usize,
@@ -172,7 +222,7 @@ pub(crate) struct Text<'a> {
 
 impl<'a> Text<'a> {
     pub fn new(style: Style<'a>, limit: usize) -> Text<'a> {
-        Text { bytes: Vec::new(), style, limit, depth: 0 }
+        Text { bytes: Vec::new(), unread: Vec::new(), style, limit, depth: 0 }
     }
     pub fn is_too_long(&self) -> bool {
         self.limit < self.bytes.len()
@@ -186,7 +236,16 @@ impl<'a> Text<'a> {
             Json::Float(number) => self.scalar(number),
             Json::String(text) => self.scalar(text),
             Json::Array(elements) => self.array(elements),
-            Json::Object(members) => self.object(members.iter(), Text::value),
+            Json::Object(members) => self.container(*b"{}", members.iter(), |text, (name, value)| {
+                if !value.is_gap() {
+                    text.label(name);
+                }
+                text.value(value);
+            }),
+            Json::Sparse(sparse) => self.array(sparse.items()),
+            Json::Unread(range) | Json::Gap(range, _) => {
+                self.unread.push((self.bytes.len(), range.start as usize..range.end as usize));
+            }
         }
     }
     pub fn array<'j>(&mut self, elements: impl IntoIterator<Item = &'j Json>) {
@@ -198,13 +257,16 @@ impl<'a> Text<'a> {
         write: impl Fn(&mut Self, V),
     ) {
         self.container(*b"{}", members, |text, (name, value)| {
-            text.scalar(&name.as_ref());
-            text.bytes.push(b':');
-            text.bytes.extend_from_slice(text.style.space);
+            text.label(name.as_ref());
             write(text, value);
         });
     }
 
+    fn label(&mut self, name: &str) {
+        self.scalar(&name);
+        self.bytes.push(b':');
+        self.bytes.extend_from_slice(self.style.space);
+    }
     fn container<T>(
         &mut self,
         [open, close]: [u8; 2],
