@@ -60,6 +60,16 @@ def test_cursors_aliases_new_fields_and_hybrid_search(call, cluster):
     assert float(found[0]["__score"]) == pytest.approx(1 / 61 + 1 / 64)
 
 
+def test_a_cursor_is_private_even_between_users_without_restrictions(call, cluster):
+    assert call("ACL SETUSER other on >secret ~* &* +@all") == "OK"
+    other = connect(cluster.port, username="other", password="secret")
+    _, cursor = call("FT.AGGREGATE i * LOAD 1 n SORTBY 1 @n WITHCURSOR COUNT 1")
+    for verb in ("READ", "DEL"):
+        assert "not found" in other(f"FT.CURSOR {verb} i {cursor}")
+    assert call(f"FT.CURSOR READ i {cursor}") == [[4, ["n", "2"]], cursor]
+    assert call(f"FT.CURSOR DEL i {cursor}") == "OK"
+
+
 def test_json_edits(cluster):
     call = connect(cluster.port, db=1)
     for line, expected in [

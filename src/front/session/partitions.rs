@@ -179,12 +179,18 @@ impl Session {
         argv.push(mode.as_bytes());
         // The name of the index comes first.
         argv.swap(0, usize::from(op == Op::FtCursor));
+        // A cursor belongs to a scope, so even a user without restrictions needs one to keep it private.
+        let scope = self.login.scope.clone();
+        if op == Op::FtCursor || op == Op::FtAggregate && needs_coordinator(op, args.from(1)) {
+            self.login.scope = self.login.account.clone();
+        }
         let outcome = self.submit(
             context,
             context.submission(coordinator, op, argv.iter().copied()),
             argv.iter().copied(),
             counts,
         );
+        self.login.scope = scope;
         let home = context.groups.routes().map(|routes| routes.router.group_of(argv[0]));
         if let Some(home) = home
             .filter(|_| op.is_read() && self.settings.read_mode.allows_stale())

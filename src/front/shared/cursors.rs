@@ -24,9 +24,7 @@ impl Cursors {
     /// Stores a cursor, and returns its id.
     pub fn keep(&mut self, now: Instant, users: &Table, mut cursor: Cursor) -> Result<u64, String> {
         self.0.retain(|_, (deadline, ..)| now < *deadline);
-        let bytes = cursor.scope.len()
-            + cursor.command.len()
-            + cursor.rows.iter().map(|row| 32 + row.len()).sum::<usize>();
+        let bytes = cursor.bytes();
         if CURSORS_MAX <= self.0.len() || BYTES_MAX < bytes + self.0.values().map(|it| it.1).sum::<usize>() {
             return Err(format!(
                 "ERR a node keeps at most {CURSORS_MAX} cursors with {BYTES_MAX} bytes; end unused ones with FT.CURSOR DEL"

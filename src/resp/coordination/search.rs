@@ -86,10 +86,27 @@ pub struct Cursor {
     /// How long the cursor is kept without being read.
     pub idle_ms_max: u64,
     pub total: Option<usize>,
-    /// The rows that are yet to be sent, in RESP.
-    pub rows: std::collections::VecDeque<Vec<u8>>,
+    /// The encoded rows of the last search, and how many of their bytes have been sent.
+    pub rows: Bytes,
+    pub sent_bytes: usize,
+    /// The index's definition at the last search, and the statistics that each group has scored with.
+    pub definition: Vec<u8>,
+    pub corpora: Vec<(GroupId, Vec<u8>)>,
     /// Where the search resumes, unless it is complete.
     pub position: Option<Vec<u8>>,
+}
+
+impl Cursor {
+    /// Whether all rows of the last search have been sent.
+    pub fn is_drained(&self) -> bool {
+        self.sent_bytes == self.rows.len()
+    }
+
+    /// The memory that the cursor refers to.
+    pub fn bytes(&self) -> usize {
+        let parts = [&self.scope, &self.command, &self.definition].into_iter().chain(&self.position);
+        self.rows.len() + parts.chain(self.corpora.iter().map(|it| &it.1)).map(Vec::len).sum::<usize>()
+    }
 }
 
 /// Whether the index of this name may span the partitions of its class. A hash tag keeps it in one.

@@ -2,8 +2,8 @@
 //!
 //! The scan for matches is estimated before it runs, from the query and the totals of the index. Its real
 //! work cannot be used, because that depends on how this replica has numbered the documents and on where the
-//! scan was cut into steps. Parsing, loading and aggregation run in a fixed order, and are counted as they
-//! go.
+//! scan was cut into steps. Parsing, loading and aggregation are counted as they go. They run in a fixed
+//! order, except for the rows of a streamed aggregation, of which only the total [`Work`] counts.
 
 use super::arguments::{Parsed, error, limit};
 use super::document::Value;
@@ -34,6 +34,40 @@ const LISTS_MAX: usize = 512;
 /// space of other clients.
 pub(super) const SHARE_MAX: u64 = BATCH_WORK_MAX / 3;
 
+/// The work of some rows of a streamed aggregation.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Work {
+    pub spent: u64,
+    /// The part of `spent` beyond what the loaded documents allow.
+    unjustified: u64,
+}
+
+impl std::ops::AddAssign for Work {
+    fn add_assign(&mut self, other: Work) {
+        (self.spent, self.unjustified) = (self.spent + other.spent, self.unjustified + other.unjustified);
+    }
+}
+
+impl std::ops::SubAssign for Work {
+    fn sub_assign(&mut self, other: Work) {
+        (self.spent, self.unjustified) = (self.spent - other.spent, self.unjustified - other.unjustified);
+    }
+}
+
+/// The work that is left until the nearer of a search's limit and its timeout.
+#[derive(Clone, Copy)]
+pub(super) struct Room {
+    units: u64,
+    is_timeout: bool,
+}
+
+impl Room {
+    /// Once this is true for some rows, it is true for all rows together.
+    pub fn is_exceeded(self, work: Work) -> bool {
+        self.units < if self.is_timeout { work.spent } else { work.unjustified }
+    }
+}
+
 /// The work of one search so far.
 #[derive(Default)]
 pub(super) struct Meter {
@@ -49,6 +83,35 @@ pub(super) struct Meter {
 }
 
 impl Meter {
+    /// A meter for one row of a streamed aggregation.
+    pub fn of_row() -> Meter {
+        Meter { limit: Cell::new(Some(WORK_MAX)), ..Meter::default() }
+    }
+
+    pub fn work(&self) -> Work {
+        Work { spent: self.spent(), unjustified: self.unjustified() as u64 }
+    }
+
+    pub fn room(&self) -> Room {
+        let limit = self.limit.get().unwrap_or(u64::MAX);
+        let timeout = match self.timeout_ms.get() {
+            0 => u64::MAX,
+            ms => ms.saturating_mul(WORK_PER_MILLISECOND).saturating_add(self.saved.get()),
+        };
+        Room { units: limit.min(timeout).saturating_sub(self.spent()), is_timeout: timeout < limit }
+    }
+
+    /// Charges the rows of a streamed aggregation. One that has run out of room has stopped at a different
+    /// row on each replica, so it is charged the least that fails.
+    pub fn absorb(&self, work: Work) -> Parsed<()> {
+        let room = self.room();
+        if room.is_exceeded(work) {
+            return self.charge(room.units as usize + 1);
+        }
+        self.limit.set(self.limit.get().map(|limit| limit + (work.spent - work.unjustified)));
+        self.charge(work.spent as usize)
+    }
+
     pub fn spent(&self) -> u64 {
         self.spent.get()
     }

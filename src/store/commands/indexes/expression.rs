@@ -110,6 +110,12 @@ impl Cell {
         }
     }
 
+    /// The order in a direction. Missing values come last in both.
+    pub fn order_in(&self, other: &Cell, is_descending: bool) -> Ordering {
+        let is_reversed = is_descending && !matches!(self, Cell::Missing) && !matches!(other, Cell::Missing);
+        if is_reversed { other.order(self) } else { self.order(other) }
+    }
+
     pub fn order(&self, other: &Cell) -> Ordering {
         match (self, other) {
             (Cell::Number(a), Cell::Number(b)) => a.total_cmp(b),

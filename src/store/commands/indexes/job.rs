@@ -1,12 +1,12 @@
 //! [`Job`]: a search that runs in bounded steps, and then writes its reply. A *slot* is a document's number in the index, and a *cold* record is one that is only on disk.
 
 use super::Budget;
-use super::aggregate::Pipeline;
+use super::aggregate::{Input, Pipeline, Stream};
 use super::arguments::Parsed;
-use super::cost::{Meter, SHARE_MAX, WORK_PER_REPLY_BYTE};
+use super::cost::{Meter, Room, SHARE_MAX, WORK_PER_REPLY_BYTE};
 use super::evaluate::Evaluator;
 use super::index::Index;
-use super::partitions::partial::Partial;
+use super::partitions::partial::{self, Partial};
 use super::progress::Progress;
 use super::rank::{Hit, Rank};
 use super::records::{FETCHED_BYTES_MAX, Records};
@@ -30,18 +30,21 @@ const ROWS_FETCHED_MAX: usize = 1024;
 /// The most results whose documents are prefetched for the reply. Prefetching also stops at the size limit of
 /// a reply. Further documents are read while the store waits.
 const RESULTS_FETCHED_MAX: usize = 16 << 10;
+/// A streamed aggregation counts as one hit for this many bytes that it holds.
+const HIT_BYTES: usize = 256;
 
 pub(crate) struct Job {
     request: Parsed<Request>,
     pub level: u64,
     parse_work: u64,
-    /// The estimated work of parsing and of an exact scan, and the version of the index at which the job was
-    /// admitted with that estimate.
-    estimate: Option<(u64, u64)>,
+    /// The estimated work of parsing and of an exact scan, the work that is left after that, and the version
+    /// of the index at which the job was admitted with that estimate.
+    estimate: Option<(u64, Room, u64)>,
     pub index_id: u64,
     /// Whether the result must be equal on all replicas.
     pub is_exact: bool,
     progress: Option<Progress>,
+    stream: Option<Stream>,
     /// Set if a coordinator has asked for this partition's part of a search across partitions.
     partial: Option<Partial>,
     records: Records,
@@ -53,8 +56,9 @@ impl Job {
     /// `args` follow the index's name.
     pub fn new(op: Op, args: Args<'_>, index: &Index, level: u64, is_exact: bool) -> Job {
         let meter = Meter::default();
-        let (request, partial) =
-            Partial::parse(args, level, |args| Request::parse(op, args, &index.schema, level, &meter));
+        let (request, partial) = Partial::parse(args, &index.schema, level, |args| {
+            Request::parse(op, args, &index.schema, level, &meter)
+        });
         Job {
             request,
             level,
@@ -63,6 +67,7 @@ impl Job {
             index_id: index.id,
             is_exact,
             progress: None,
+            stream: None,
             partial,
             records: Records::default(),
             unread: None,
@@ -71,11 +76,16 @@ impl Job {
 
     /// The amount of its batch's work limit that the job is expected to use.
     pub fn work(&self) -> u64 {
-        self.estimate.filter(|_| self.is_exact).map_or(self.parse_work, |(work, _)| work.min(SHARE_MAX))
+        let streamed = self.stream.as_ref().map_or(0, |stream| stream.work.spent);
+        self.estimate
+            .filter(|_| self.is_exact)
+            .map_or(self.parse_work, |(work, ..)| (work + streamed).min(SHARE_MAX))
     }
 
     pub fn hit_count(&self) -> usize {
+        let streamed = self.request.as_ref().ok().and_then(Request::streamed).zip(self.stream.as_ref());
         self.progress.as_ref().map_or(0, |progress| progress.hits.len())
+            + streamed.map_or(0, |((_, shape), stream)| stream.bytes(shape) / HIT_BYTES)
     }
 
     /// Whether the cold values that the job has requested have arrived.
@@ -85,14 +95,14 @@ impl Job {
 
     /// Returns true once the reply can be written without waiting, or if the search is going to be refused.
     pub fn step(&mut self, index: &Index, table: &Table, budget: &mut Budget) -> bool {
-        if self.estimate.is_none_or(|(_, version)| version != index.version) {
+        if self.estimate.is_none_or(|(.., version)| version != index.version) {
             let meter = Meter::default();
             if self.admit(index, &meter).is_err() {
                 return true;
             }
-            self.estimate = Some((meter.spent(), index.version));
+            self.estimate = Some((meter.spent(), meter.room(), index.version));
         }
-        let Ok(request) = &self.request else { return true };
+        let (Ok(request), Some((_, room, _))) = (&self.request, self.estimate) else { return true };
         let evaluator = Evaluator { index, query: &request.query, table, records: &self.records };
         if let Some(is_done) = self.partial.as_mut().and_then(|partial| partial.step(evaluator, budget)) {
             return is_done;
@@ -100,6 +110,19 @@ impl Job {
         let progress =
             self.progress.get_or_insert_with(|| Progress::begin(evaluator, request, self.is_exact, budget));
         let is_found = progress.advance(evaluator, request, budget);
+        if is_found && let Some((pipeline, shape)) = request.streamed() {
+            let (matches, is_exact) = (&progress.matched, self.is_exact);
+            let input = Input { evaluator, pipeline, shape, matches, room, is_exact };
+            let stream = self.stream.get_or_insert_with(|| Stream::new(input));
+            let shows_records = table.storage.has_cold() && pipeline.reads_records(&index.schema, false);
+            return stream.advance(input, budget)
+                && (!shows_records
+                    || pipeline.is_grouped
+                    || fetch_results(
+                        evaluator,
+                        stream.fold.keys(shape).filter_map(|key| index.slots.get(key).copied()),
+                    ));
+        }
         if !is_found || !table.storage.has_cold() {
             return is_found;
         }
@@ -128,12 +151,7 @@ impl Job {
                 0
             }
         };
-        let fetched = hits().skip(skipped).take(RESULTS_FETCHED_MAX);
-        let fetched = fetched.take_while(|_| self.records.reads.borrow().bytes() < REPLY_BYTES_MAX);
-        for document in fetched.filter_map(|slot| index.document(slot)) {
-            evaluator.prefetch(document);
-        }
-        self.records.readiness() == Readiness::Ready
+        fetch_results(evaluator, hits().skip(skipped))
     }
 
     /// Returns the parsed request, unless its estimated work exceeds a limit.
@@ -150,11 +168,28 @@ impl Job {
     /// Finishes the search, and writes the reply. `args` are the same as for `new`.
     pub fn answer(mut self, args: Args<'_>, index: &Index, table: &Table, reply: &mut Reply<'_>) -> Outcome {
         let (meter, progress, partial) = (&Meter::default(), self.progress.take(), self.partial.take());
+        let stream = self.stream.take();
         self.records.defers.set(false);
         self.records.follow(index);
         let outcome = self.admit(index, meter).and_then(|request| {
             let evaluator = Evaluator { index, query: &request.query, table, records: &self.records };
             let context = Context { evaluator, meter };
+            if let Some((pipeline, shape)) = request.streamed()
+                && matches!(partial, None | Some(Partial::Matches(_)))
+            {
+                let (is_exact, room) = (self.is_exact, meter.room());
+                let matches = &Progress::finish(progress, evaluator, request, is_exact).matched;
+                let fold = Stream::finish(
+                    stream,
+                    Input { evaluator, pipeline, shape, matches, room, is_exact },
+                    meter,
+                )?;
+                if partial.is_some() {
+                    return partial::folded(context, request, shape, &fold).map(|answer| reply.bulk(&answer));
+                }
+                let rows = fold.finish(pipeline, shape, meter, &|key| index.slots.get(key).copied())?;
+                return pipeline.write(reply, context, rows);
+            }
             if let Some(partial) = partial {
                 return partial
                     .answer(context, request, self.is_exact, progress)
@@ -185,6 +220,17 @@ impl Job {
     pub fn method(&self) -> Option<&'static str> {
         self.progress.as_ref().map(|progress| progress.summary.method)
     }
+}
+
+/// Starts fetching the cold documents of a reply. Returns whether they have arrived.
+fn fetch_results(evaluator: Evaluator<'_>, slots: impl Iterator<Item = u32>) -> bool {
+    let Evaluator { index, records, .. } = evaluator;
+    let fetched =
+        slots.take(RESULTS_FETCHED_MAX).take_while(|_| records.reads.borrow().bytes() < REPLY_BYTES_MAX);
+    for document in fetched.filter_map(|slot| index.document(slot)) {
+        evaluator.prefetch(document);
+    }
+    records.readiness() == Readiness::Ready
 }
 
 /// Reads the values that an aggregation's steps need from cold documents. Returns true when that is done.

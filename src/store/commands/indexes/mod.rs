@@ -21,7 +21,7 @@
 //! - A search: `request`, `tokens`, `parser` and `query` parse it. `select` and `sources` yield candidates.
 //!   `job`, `progress` and `rank` test and order them, using `evaluate`, `score` and `records`. `results` or
 //!   `explain` writes the reply.
-//! - `FT.AGGREGATE`: `aggregate`, `reducers`, `expression`, `functions`. `geo`: points on the earth.
+//! - `FT.AGGREGATE`: `aggregate`, `expression`, `functions`. `geo`: points on the earth.
 //! - `account` counts indexes against the limit on memory, and `excess` has the limits on one document.
 //!   `coverage` finds the indexes of a key, and `definition` parses a stored `FT.CREATE`.
 //! - `preparation` holds the searches that run in bounded steps, and `cost` limits their work. `partitions`
@@ -56,7 +56,6 @@ mod progress;
 mod query;
 mod rank;
 mod records;
-mod reducers;
 pub(crate) mod request;
 mod results;
 pub(crate) mod saved;

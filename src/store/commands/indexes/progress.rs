@@ -35,7 +35,7 @@ pub(super) struct Progress {
     queue: Vec<u32>,
     deferred: Vec<u32>,
     /// The matches so far. With `is_counted`, the plan supplied all matches at the start.
-    matched: Slots,
+    pub matched: Slots,
     is_counted: bool,
     /// Invariant: has every tested match that comes before `cutoff`.
     pub hits: BTreeSet<Hit>,
@@ -238,7 +238,8 @@ impl Progress {
         }
         if query.after.as_deref().is_some_and(|after| index.document(slot).is_none_or(|it| *it.key <= *after))
         {
-            return None;
+            // A plan that has counted the matches has included those that are skipped.
+            return (self.is_counted && evaluator.matches(slot, budget)).then_some(None);
         }
         if order == Order::Score {
             return evaluator.score(slot, budget).map(|score| Some(Rank::number(score, true)));

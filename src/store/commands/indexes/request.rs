@@ -1,6 +1,6 @@
 //! [`Request`]: the parsed arguments of `FT.SEARCH` or `FT.AGGREGATE`. A *coordinator* is the part of a front end that runs a search across partitions.
 
-use super::aggregate::{Pipeline, ROWS_MAX, Step};
+use super::aggregate::{Intake, Pipeline, ROWS_MAX, Shape, Step};
 use super::arguments::{Arguments, Parsed, choose, error, quoted, unsupported};
 use super::cost::Meter;
 use super::parser::{self, Options};
@@ -42,6 +42,9 @@ pub(super) struct Request {
     /// If set, an aggregation takes only this many of its first matches. A coordinator asks for that, for a
     /// cursor or for `FT.HYBRID`.
     pub window: Option<usize>,
+    /// Whether the search skips to `Query::after` in the order of the keys. Its total then includes the
+    /// skipped matches.
+    pub seeks: bool,
 }
 
 /// The kinds of windows, which select the matches that a coordinator wants from an aggregation. It sends
@@ -195,7 +198,28 @@ impl Request {
             _ => (default_order(&query), None),
         };
         let output = Output::Pipeline(Pipeline::new(steps, schema, &query)?);
-        Ok(Request { order, query, output, window })
+        Ok(Request { order, query, output, window, seeks: false })
+    }
+
+    /// Applies the rules of feature level 6 to an aggregation, which then takes any number of matches.
+    pub fn uncap(&mut self, schema: &Schema) {
+        match &mut self.output {
+            Output::Pipeline(_) if self.window.is_some() => self.seeks = self.query.after.is_some(),
+            Output::Pipeline(pipeline) if self.query.knn.is_none() => {
+                self.order = pipeline.uncap(self.order, schema)
+            }
+            _ => {}
+        }
+    }
+
+    /// The pipeline and its shape, if the request is an aggregation that streams.
+    pub fn streamed(&self) -> Option<(&Pipeline, &Shape)> {
+        match &self.output {
+            Output::Pipeline(pipeline @ Pipeline { intake: Intake::Stream(shape), .. }) => {
+                Some((pipeline, shape))
+            }
+            _ => None,
+        }
     }
 
     /// Whether scores show in the reply, or in its order.
@@ -204,7 +228,10 @@ impl Request {
             Output::Page(page) => page.has_scores,
             Output::Pipeline(pipeline) => pipeline.has_scores(),
         };
-        0 < self.wanted() && (shows || self.order == Order::Score)
+        match self.streamed() {
+            Some((_, shape)) => shows || shape.orders_by_score(),
+            None => 0 < self.wanted() && (shows || self.order == Order::Score),
+        }
     }
 
     /// Whether the reply has values of single documents.
@@ -228,7 +255,11 @@ impl Request {
             (Some(knn), _) => knn.k,
             (None, Output::Page(page)) if page.count == 0 => 0,
             (None, Output::Page(page)) => page.offset + page.count,
-            (None, Output::Pipeline(_)) => self.window.unwrap_or(ROWS_MAX),
+            (None, Output::Pipeline(pipeline)) => match pipeline.intake {
+                Intake::Capped => self.window.unwrap_or(ROWS_MAX),
+                Intake::Best(count) => count,
+                Intake::Stream(_) => 0,
+            },
         }
     }
 }
@@ -360,7 +391,7 @@ fn parse_search<'a>(
     if !query.is_legacy() {
         page.arrange_columns(order, schema);
     }
-    Ok(Request { query, order, output: Output::Page(page), window: None })
+    Ok(Request { query, order, output: Output::Page(page), window: None, seeks: false })
 }
 
 impl Page {

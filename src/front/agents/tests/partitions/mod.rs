@@ -2,6 +2,7 @@
 //! log. Each front end has a *coordinator*, which runs such a command as a transaction with locks and
 //! two-phase commit. The test decides when each batch runs.
 
+mod aggregation;
 mod commands;
 mod faults;
 mod limits;

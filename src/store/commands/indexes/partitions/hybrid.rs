@@ -243,7 +243,7 @@ impl Scatter<'_> {
         // Fetch the missing contents with the query `*`, which matches a document whichever search has found
         // it.
         hybrid.set_query(self, b"*", window::TEXT);
-        let (total, reply) = self.finish(Matches { request, total: best.len(), best }).await?;
+        let (total, reply) = self.finish(Matches { request, total: best.len(), best, fold: None }).await?;
         Ok(reshape(total, &reply, self.version()).ok_or_else(malformed)?.into())
     }
 }

@@ -1,8 +1,8 @@
 //! Merges the partitions' answers to a search into one reply. It reuses the code that orders and aggregates
 //! the matches of a single index.
 
-use super::codec::{self, MATCHES};
-use crate::commands::indexes::aggregate::Row;
+use super::codec::{self, BEST, FOLD, MATCHES};
+use crate::commands::indexes::aggregate::{Fold, Row};
 use crate::commands::indexes::arguments::{Parsed, error};
 use crate::commands::indexes::cost::Meter;
 use crate::commands::indexes::expression::Cell;
@@ -14,9 +14,9 @@ use crate::commands::indexes::schema::Schema;
 use crate::commands::reply::Reply;
 use crate::error::CommandError;
 use bytes::{Buf, Bytes};
-use quorate_core::base::{GroupId, level};
-use quorate_core::limits::REPLY_BYTES_MAX;
-use quorate_resp::batch::Command;
+use quorate_core::base::{Arrange, GroupId, level};
+use quorate_resp::Op;
+use quorate_resp::batch::{Args, Command};
 use quorate_resp::read::{self, Kind};
 use quorate_resp::reply::{Version, Writer};
 
@@ -36,9 +36,9 @@ pub(super) struct Document {
 
 /// The rows of a reply.
 pub(super) struct Results {
-    request: Request,
+    pub request: Request,
     pub total: usize,
-    rows: Vec<(Option<Document>, Vec<Cell>)>,
+    pub rows: Vec<(Option<Document>, Vec<Cell>)>,
 }
 
 pub(super) struct Match {
@@ -53,23 +53,34 @@ pub(super) struct Matches {
     pub request: Request,
     pub total: usize,
     pub best: Vec<Match>,
+    /// The merged fold of an aggregation that streams. `best` then has its documents, in the order of their keys.
+    pub fold: Option<Fold>,
+}
+
+/// Parses a command that the partitions have accepted. `args` follow the index's name.
+pub(super) fn parse_accepted(op: Op, args: Args<'_>, schema: &Schema) -> Parsed<Request> {
+    // Any feature level will do, because from level 4 on no level changes the meaning of a command that an
+    // earlier one accepts.
+    Request::parse(op, args, schema, level::V5, &Meter::default())
 }
 
 impl Matches {
     /// Merges the partitions' encoded matches, and keeps the best.
     pub fn of(command: &Command<'_>, schema: &Schema, answers: &[(GroupId, Bytes)]) -> Parsed<Matches> {
-        // Parse at a fixed feature level. The partitions have accepted the command, and from level 4 on no
-        // level changes the meaning of a command that an earlier one accepts.
-        let request = Request::parse(
-            command.op,
-            command.without_first_argument().args(),
-            schema,
-            level::V5,
-            &Meter::default(),
-        )?;
+        let mut request = parse_accepted(command.op, command.without_first_argument().args(), schema)?;
+        let tag = match answers.first().and_then(|(_, answer)| answer.first()) {
+            Some(tag @ (&BEST | &FOLD)) => {
+                request.uncap(schema);
+                *tag
+            }
+            _ => MATCHES,
+        };
+        if tag == FOLD {
+            return Matches::of_folds(request, answers).ok_or_else(malformed);
+        }
         let (mut total, mut hits, mut matches) = (0usize, Vec::new(), Vec::new());
         for answer in answers {
-            let mut rest = answer.1.strip_prefix(&[MATCHES]).ok_or_else(malformed)?;
+            let mut rest = answer.1.strip_prefix(&[tag]).ok_or_else(malformed)?;
             total = total.saturating_add(rest.try_get_u64_le().map_err(|_| malformed())? as usize);
             let mut fields = codec::fields(rest);
             while let [Some(rank), Some(ranked @ [_, key @ ..]), Some(second), Some(values), Some(content)] =
@@ -97,22 +108,40 @@ impl Matches {
                 cells: codec::fields(values).map(codec::cell).collect(),
             }
         };
-        Ok(Matches { request, total, best: slots.into_iter().map(found).collect() })
+        Ok(Matches { request, total, best: slots.into_iter().map(found).collect(), fold: None })
+    }
+
+    fn of_folds(request: Request, answers: &[(GroupId, Bytes)]) -> Option<Matches> {
+        let (pipeline, shape) = request.streamed()?;
+        let (mut fold, mut best) = (Fold::new(pipeline, 0), Vec::new());
+        for (group, answer) in answers {
+            fold.merge(shape, answer.strip_prefix(&[FOLD])?, &mut |key, content| {
+                let (key, content) = (Bytes::copy_from_slice(key), answer.slice_ref(content));
+                let document = Document { group: *group, key, content };
+                best.push(Match { document, rank: Rank::Missing, cells: Vec::new() });
+            })?;
+        }
+        best.arrange_by(|a, b| a.document.key.cmp(&b.document.key));
+        Some(Matches { request, total: best.len(), best, fold: Some(fold) })
     }
 }
 
 impl Results {
     /// Selects the requested page of the matches, or runs the aggregation's steps on them.
-    pub fn of(Matches { request, total, mut best }: Matches) -> Parsed<Results> {
+    pub fn of(Matches { request, total, mut best, fold }: Matches) -> Parsed<Results> {
         let (meter, slots) = (&Meter::default(), Vec::from_iter(0..best.len() as u32));
-        let mut cells = |slot: u32| std::mem::take(&mut best[slot as usize].cells);
         meter.limit_to(&request, 0);
-        let (total, rows) = match &request.output {
-            Output::Page(page) => (
+        let mut cells = |slot: u32| std::mem::take(&mut best[slot as usize].cells);
+        let (total, rows) = match (&request.output, request.streamed().zip(fold)) {
+            (_, Some(((pipeline, shape), fold))) => {
+                let slot_of = |key: &[u8]| best.binary_search_by(|it| it.document.key[..].cmp(key)).ok();
+                fold.finish(pipeline, shape, meter, &|key| slot_of(key).map(|at| at as u32))?
+            }
+            (Output::Page(page), None) => (
                 total,
                 page.of(&slots).iter().map(|slot| Row { slot: Some(*slot), cells: cells(*slot) }).collect(),
             ),
-            Output::Pipeline(pipeline) => pipeline.rows(
+            (Output::Pipeline(pipeline), None) => pipeline.rows(
                 (request.window.map_or(total, |_| slots.len()), &slots),
                 meter,
                 &mut |slot| Ok(cells(slot)),
@@ -126,22 +155,23 @@ impl Results {
         })
     }
 
-    /// The documents whose contents have yet to be fetched.
-    pub fn incomplete(&mut self) -> Vec<&mut Document> {
-        let documents = self.rows.iter_mut().filter_map(|(document, _)| document.as_mut());
-        documents.filter(|document| self.request.has_content() && document.content.is_empty()).collect()
+    /// The documents whose contents have yet to be fetched, each with the index of its row.
+    pub fn incomplete(&mut self) -> impl Iterator<Item = (usize, &mut Document)> {
+        let has_content = self.request.has_content();
+        let documents = self.rows.iter_mut().enumerate().filter_map(|(at, row)| Some((at, row.0.as_mut()?)));
+        documents.filter(move |(_, document)| has_content && document.content.is_empty())
     }
 
-    /// Writes the reply. A document that no longer matched when its content was fetched is left out, also
-    /// from the total.
-    pub fn reply(self, version: Version) -> Parsed<Vec<u8>> {
-        let (Results { request, total, mut rows }, mut bytes) = (self, Vec::new());
+    /// Writes a reply of at most `bytes_max` bytes. A document that no longer matched when its content was
+    /// fetched is left out, also from the total.
+    pub fn reply(&self, version: Version, bytes_max: usize) -> Parsed<Vec<u8>> {
+        let (Results { request, total, rows }, mut bytes) = (self, Vec::new());
         let others = total.saturating_sub(rows.len());
-        rows.retain(|(document, _)| {
+        let rows = Vec::from_iter(rows.iter().filter(|(document, _)| {
             !request.has_content() || document.as_ref().is_none_or(|it| !it.content.is_empty())
-        });
+        }));
         let width = if let Output::Page(page) = &request.output { page.width() } else { 1 };
-        let reply = &mut Reply::to(&mut bytes, 0, REPLY_BYTES_MAX, version);
+        let reply = &mut Reply::to(&mut bytes, 0, bytes_max, version);
         write_results(reply, others + rows.len(), (rows.len(), width), |reply, at| {
             let (document, cells) = (rows[at].0.as_ref(), &rows[at].1);
             // A large value is fetched from the group that has it.

@@ -30,6 +30,10 @@ use quorate_resp::batch::Args;
 /// the other partitions get the command too.
 pub(crate) const MARKER: &[u8] = b"\xff\0partition";
 
+/// In place of the keys of `Question::Matches`, it asks for an aggregation without a cap on its matches. A
+/// partition below feature level 6 ignores it, and a coordinator of an earlier release does not send it.
+const UNCAPPED: &[u8] = b"uncapped";
+
 /// What a partition is asked. The numbers are stored in logs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Question {

@@ -1,14 +1,12 @@
 //! `FT.EXPLAIN` and `FT.PROFILE`, which ask each partition how it searches.
 
-use super::merge::malformed;
+use super::merge::{malformed, parse_accepted};
 use super::scatter::{Scatter, Stop};
 use super::{Question, codec};
 use crate::commands::indexes::arguments::{Arguments, choose, error};
-use crate::commands::indexes::cost::Meter;
 use crate::commands::indexes::explain;
-use crate::commands::indexes::request::Request;
 use bytes::Bytes;
-use quorate_core::base::{Arrange, level};
+use quorate_core::base::Arrange;
 use quorate_resp::batch::Command;
 use quorate_resp::reply::Writer;
 use quorate_resp::{Op, read};
@@ -20,7 +18,7 @@ impl Scatter<'_> {
         let mut answers = self.answers_to(Question::Plan).await?;
         answers.arrange_by_key(|(group, _)| *group);
         let schema = self.schema()?;
-        let request = Request::parse(Op::FtSearch, args, &schema, level::V5, &Meter::default())?;
+        let request = parse_accepted(Op::FtSearch, args, &schema)?;
         let mut text = explain::tree(&schema, &request.query);
         for (group, answer) in &answers {
             let values =

@@ -8,7 +8,7 @@
 use super::codec::{self, CORPUS};
 use super::corpus::Corpus;
 use super::merge::{self, Document, Matches, Results, malformed};
-use super::{MARKER, Question, spans_partitions};
+use super::{MARKER, Question, UNCAPPED, spans_partitions};
 use crate::commands::indexes::aggregate::ROWS_MAX;
 use crate::commands::indexes::arguments::error;
 use crate::commands::indexes::containment::contain;
@@ -73,7 +73,7 @@ fn succeeded(result: Result<Bytes, Failure>) -> Result<Bytes, Stop> {
 }
 
 /// Runs `work`, and turns a panic in it into an error reply.
-fn contained<T>(work: impl FnOnce() -> Result<T, CommandError>) -> Result<T, Stop> {
+pub(super) fn contained<T>(work: impl FnOnce() -> Result<T, CommandError>) -> Result<T, Stop> {
     Ok(contain(work).unwrap_or_else(|| Err(error(INTERNAL_ERROR)))?)
 }
 
@@ -86,7 +86,7 @@ fn split(result: Result<Bytes, Failure>) -> Result<(Bytes, Bytes), Stop> {
 }
 
 /// Definitions are compared without their flags, which differ between partitions that stored them at different levels.
-fn arguments(definition: &[u8]) -> Vec<&[u8]> {
+pub(super) fn arguments(definition: &[u8]) -> Vec<&[u8]> {
     Frames::new(definition).flat_map(|frame| frame.args()).collect()
 }
 
@@ -119,7 +119,7 @@ fn lacks_level_3_option(result: &Result<Bytes, Failure>) -> bool {
 /// The state of one command across partitions.
 pub(super) struct Scatter<'a> {
     pub partitions: &'a mut dyn Partitions,
-    class: &'a Class,
+    pub class: &'a Class,
     /// The encoded `SCOPE` command with the user's access rules, or nothing.
     pub scope: &'a [u8],
     /// The command that the partitions get, encoded as in a batch. `name` replaces its first argument.
@@ -128,9 +128,9 @@ pub(super) struct Scatter<'a> {
     /// The groups to ask. The home comes first.
     groups: Vec<GroupId>,
     /// The home's definition of the index, once the home has answered.
-    definition: Bytes,
+    pub definition: Bytes,
     /// The encoded statistics for scoring that each group gets, if the search needs them.
-    corpora: SortedMap<GroupId, Vec<u8>>,
+    pub corpora: SortedMap<GroupId, Vec<u8>>,
 }
 
 /// Runs an `FT.*` command over the partitions of `class`, and returns its reply. `scope` holds the user's
@@ -378,6 +378,7 @@ impl Scatter<'_> {
         // accept that, but the coordinator does not know their level, so it always tries.
         let may_retry = self.command().op == Op::FtAggregate
             && !matches.request.query.is_legacy()
+            && matches.fold.is_none()
             && matches.total <= ROWS_MAX;
         match self.finish(matches).await {
             Err(Stop::Reply(refusal)) if may_retry => {
@@ -411,8 +412,10 @@ impl Scatter<'_> {
     /// Fetches the missing contents, and returns the total and the reply.
     pub async fn finish(&mut self, matches: Matches) -> Result<(usize, Vec<u8>), Stop> {
         let mut results = contained(|| Results::of(matches))?;
-        self.fetch(results.incomplete()).await?;
-        Ok((results.total, contained(|| results.reply(self.version()))?))
+        if self.fetch(results.incomplete().collect(), 2 * REPLY_BYTES_MAX).await?.is_some() {
+            return Err(CommandError::ReplyTooLong { limit: REPLY_BYTES_MAX }.into());
+        }
+        Ok((results.total, contained(|| results.reply(self.version(), REPLY_BYTES_MAX))?))
     }
 
     /// Asks all partitions a question. Follows an alias once, and aligns the partitions and asks again if
@@ -436,14 +439,28 @@ impl Scatter<'_> {
         }
     }
 
-    /// Asks the question once. If the partitions answer with their statistics for scoring, it adds those up
-    /// and asks again with the sums.
+    /// Asks the question once.
     async fn attempt(&mut self, question: Question) -> Result<Answers, Stop> {
         (self.definition, self.corpora) = Default::default();
-        if question != Question::Matches {
-            return self.ask_all(question).await;
+        if question != Question::Matches || self.command().op != Op::FtAggregate {
+            return self.ask_scored(question, &[]).await;
         }
-        let mut answers = self.ask_all(Question::Matches).await?;
+        let answers = self.ask_scored(question, UNCAPPED).await?;
+        if answers.iter().all(|(_, answer)| answer.first() == answers[0].1.first()) {
+            return Ok(answers);
+        }
+        // Only some partitions have reached feature level 6, so all must follow the earlier rules.
+        self.corpora.clear();
+        self.ask_scored(question, &[]).await
+    }
+
+    /// Asks all partitions. If they answer with their statistics for scoring, it adds those up and asks again
+    /// with the sums.
+    async fn ask_scored(&mut self, question: Question, keys: &[u8]) -> Result<Answers, Stop> {
+        let mut answers = self.ask_all(question, keys).await?;
+        if question != Question::Matches {
+            return Ok(answers);
+        }
         let decode = |(group, answer): &(GroupId, Bytes)| {
             Some((*group, Corpus::decode(answer.strip_prefix(&[CORPUS])?)?))
         };
@@ -451,13 +468,13 @@ impl Scatter<'_> {
             let mut whole = Corpus::default();
             parts.iter().for_each(|(_, part)| whole.add(part));
             self.corpora = parts.iter().map(|(group, part)| (*group, whole.encode_for(part))).collect();
-            answers = self.ask_all(Question::Matches).await?;
+            answers = self.ask_all(question, keys).await?;
         }
         Ok(answers)
     }
 
-    async fn ask_all(&mut self, question: Question) -> Result<Answers, Stop> {
-        self.ask(self.groups.iter().map(|group| self.question(*group, question, &[])).collect()).await
+    async fn ask_all(&mut self, question: Question, keys: &[u8]) -> Result<Answers, Stop> {
+        self.ask(self.groups.iter().map(|group| self.question(*group, question, keys)).collect()).await
     }
 
     /// Sends one round of questions, and checks that all partitions have the home's definition. Only the
@@ -488,17 +505,20 @@ impl Scatter<'_> {
         Ok(answers)
     }
 
-    /// Fetches the contents that did not come with the matches.
-    async fn fetch(&mut self, documents: Vec<&mut Document>) -> Result<(), Stop> {
-        let (mut queues, mut bytes) = (SortedMap::<GroupId, VecDeque<&mut Document>>::new(), 0);
-        documents
-            .into_iter()
-            .for_each(|document| queues.entry(document.group).or_default().push_back(document));
-        while !queues.is_empty() {
+    /// Fetches the contents that did not come with the matches, until more than `bytes_max` bytes have
+    /// arrived. Each document comes with the index of its row. Returns the first row that is still incomplete.
+    pub async fn fetch(
+        &mut self,
+        documents: Vec<(usize, &mut Document)>,
+        bytes_max: usize,
+    ) -> Result<Option<usize>, Stop> {
+        let (mut queues, mut bytes) = (SortedMap::<GroupId, VecDeque<(usize, &mut Document)>>::new(), 0);
+        documents.into_iter().for_each(|it| queues.entry(it.1.group).or_default().push_back(it));
+        while !queues.is_empty() && bytes <= bytes_max {
             let mut round = Vec::new();
             for (group, queue) in queues.iter() {
                 let (mut keys, mut documents) = (Vec::new(), queue.iter());
-                while let Some(document) = documents.next().filter(|_| keys.len() < KEYS_BYTES_MAX) {
+                while let Some((_, document)) = documents.next().filter(|_| keys.len() < KEYS_BYTES_MAX) {
                     codec::put(&mut keys, &document.key);
                 }
                 round.push(self.question(*group, Question::Contents, &keys));
@@ -506,16 +526,13 @@ impl Scatter<'_> {
             for (group, answer) in self.ask(round).await? {
                 codec::fields(&answer).next().ok_or_else(malformed)?;
                 for content in codec::fields(&answer) {
-                    queues.get_mut(&group).and_then(VecDeque::pop_front).ok_or_else(malformed)?.content =
+                    queues.get_mut(&group).and_then(VecDeque::pop_front).ok_or_else(malformed)?.1.content =
                         answer.slice_ref(content);
                 }
                 bytes += answer.len();
             }
-            if 2 * REPLY_BYTES_MAX < bytes {
-                return Err(CommandError::ReplyTooLong { limit: REPLY_BYTES_MAX }.into());
-            }
             queues.retain(|_, queue| !queue.is_empty());
         }
-        Ok(())
+        Ok(queues.values().filter_map(|queue| Some(queue.front()?.0)).min())
     }
 }

@@ -80,7 +80,8 @@ impl Plan {
         let mut selector = Selector::new(index);
         let selection = selector.all(&query.root);
         budget.spend(selector.work);
-        let (candidates, is_exact) = (selection.slots.len(), selection.is_exact && query.after.is_none());
+        let (candidates, is_exact) =
+            (selection.slots.len(), selection.is_exact && (query.after.is_none() || request.seeks));
         let summary = |method| PlanSummary { method, candidates, walked: 0 };
         if let Some((nearest, method, walked)) = Nearest::plan(evaluator, &selection, may_walk, budget) {
             return Plan {
@@ -97,7 +98,10 @@ impl Plan {
             );
         }
         let best_first = match request.order {
-            _ if wanted == 0 => Some((Source::All(Slots::new().into_iter().into()), "count of postings")),
+            _ if wanted == 0 => {
+                let method = if request.streamed().is_some() { "postings" } else { "count of postings" };
+                Some((Source::All(Slots::new().into_iter().into()), method))
+            }
             _ if (candidates as usize) < FEW_MATCHES + 4 * wanted => None,
             Order::Key | Order::Length => {
                 Some((Source::ByKey(ByKey::new(index, request, &slots).into()), "postings, in order"))

@@ -91,7 +91,8 @@ impl ByKey {
         if request.order == Order::Length {
             return ByKey { wanted, later: matches.clone(), length: None, walk: None };
         }
-        let walk = Some((Walk::new(matches.clone(), wanted, index.slots.len()), None));
+        let after = request.query.after.as_deref().map(Key::from);
+        let walk = Some((Walk::new(matches.clone(), wanted, index.slots.len()), after));
         ByKey { wanted, later: Slots::new(), length: Some(0), walk }
     }
 

@@ -1,5 +1,6 @@
 //! The tests of the search commands (`FT.*`), and the helpers that they share.
 
+pub(crate) mod aggregation;
 mod commands;
 mod costs;
 mod documents;

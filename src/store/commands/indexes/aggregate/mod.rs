@@ -4,13 +4,28 @@
 //! property name has a position in the rows, and a *cell* is one value of a row. A value of a document that
 //! no step reads is fetched only for the rows of the reply. A *slot* is a document's number in its index.
 //! "Legacy" means the rules of feature level 3.
+//!
+//! From feature level 6 on, a pipeline takes any number of matches (see [`Intake`]). `shape` divides it,
+//! `stream` reads the matches in steps, and `fold` keeps the result, with `state`, `tally` and `sums`.
+
+mod fold;
+mod ledger;
+mod reducers;
+mod shape;
+mod state;
+mod stream;
+mod sums;
+mod tally;
+
+pub(super) use fold::Fold;
+pub(super) use shape::Shape;
+pub(super) use stream::{Input, Stream};
 
 use super::arguments::{Arguments, Parsed, error, limit, quoted, unsupported};
 use super::cost::Meter;
 use super::document::Value;
 use super::expression::{Cell, Expression};
 use super::query::Query;
-use super::reducers::{Reducer, Reduction};
 use super::request::{Column, Origin, RESULTS_MAX, without_at};
 use super::results::{Context, Found, Loaded, Pairs, collect_pairs, write_results, write_row};
 use super::schema::{FieldKind, Schema};
@@ -19,15 +34,16 @@ use crate::error::Outcome;
 use quorate_core::base::{Arrange, level};
 use quorate_resp::Op;
 use quorate_resp::blob::is_reference;
+use reducers::{Reducer, Reduction};
 use std::cmp::Ordering;
 
-/// The most matches that an aggregation takes. Its steps run without interruption after the search, so their
-/// work must be limited.
+/// The most matches that an aggregation takes unless it streams. Its steps then run without interruption after
+/// the search, so their work must be limited.
 pub(super) const ROWS_MAX: usize = 10_000;
 const STEPS_MAX: usize = 32;
 const NAMES_MAX: usize = 128;
 const INSTRUCTIONS_MAX: usize = 4096;
-/// The most expression operations over all rows, because an aggregation runs without interruption.
+/// The most expression operations over all rows of an aggregation that does not stream.
 const OPERATIONS_MAX: usize = 1_000_000;
 pub(super) const LOADED_BYTES_MAX: usize = 32 << 20;
 /// The number of rows that `SORTBY` keeps without `MAX` or `LIMIT`.
@@ -136,8 +152,21 @@ fn merge_sorts_and_limits(steps: Vec<Step<'_>>) -> Option<Vec<Step<'_>>> {
     Some(merged)
 }
 
+/// How a pipeline gets its matches.
+#[derive(Default)]
+pub(super) enum Intake {
+    /// All at once, and at most `ROWS_MAX`. This is the only way below feature level 6, and for `KNN`.
+    #[default]
+    Capped,
+    /// Only this many of the first matches can be in the result, so the search finds just those.
+    Best(usize),
+    /// One at a time, in any order.
+    Stream(Shape),
+}
+
 #[derive(Default)]
 pub(super) struct Pipeline {
+    pub intake: Intake,
     /// The value at each position of a row, and whether a step reads it.
     columns: Vec<(Column, bool)>,
     /// The positions that the next step, or the reply, can see. Their names differ.
@@ -378,6 +407,11 @@ impl Pipeline {
         self.columns.iter().any(|(column, _)| matches!(column.origin, Origin::Score))
     }
 
+    /// Whether a step reads `__score`.
+    fn reads_scores(&self) -> bool {
+        self.columns.iter().any(|(column, is_read)| *is_read && matches!(column.origin, Origin::Score))
+    }
+
     /// Whether the pipeline usually needs values that only the records have, and not the index. With
     /// `is_for_steps`, only the values that steps read count. Otherwise those of the reply count too.
     pub fn reads_records(&self, schema: &Schema, is_for_steps: bool) -> bool {
@@ -401,27 +435,35 @@ impl Pipeline {
             *bytes += loaded;
             return context.meter.charge(work).map(|()| cells);
         }
+        let mut row = Vec::with_capacity(self.columns.len());
+        self.load_row(context, slot, bytes, &mut row).map(|()| row)
+    }
+
+    /// Replaces `row` with the values of a document that the steps read.
+    fn load_row(&self, context: Context<'_>, slot: u32, bytes: &mut usize, row: &mut Vec<Cell>) -> Outcome {
         let copy = std::cell::OnceCell::new();
         let found = Found::new(context, slot, &copy);
+        row.clear();
         context.meter.charge(20 * self.columns.len())?;
-        self.columns
-            .iter()
-            .map(
-                |(column, is_read)| {
-                    if *is_read { self.read(column, &found, bytes) } else { Ok(Cell::Missing) }
-                },
-            )
-            .collect()
+        for (column, is_read) in &self.columns {
+            row.push(if *is_read { self.read(column, &found, bytes)? } else { Cell::Missing });
+        }
+        Ok(())
+    }
+
+    /// Whether the pipeline refuses this many matches.
+    pub fn refuses(&self, total: usize) -> bool {
+        matches!(self.intake, Intake::Capped) && ROWS_MAX < total
     }
 
     /// Runs the steps. Returns the total and the rows of the reply.
     pub fn rows(
         &self,
-        (mut total, slots): (usize, &[u32]),
+        (total, slots): (usize, &[u32]),
         meter: &Meter,
         cells: &mut dyn FnMut(u32) -> Parsed<Vec<Cell>>,
     ) -> Parsed<(usize, Vec<Row>)> {
-        if ROWS_MAX < total {
+        if self.refuses(total) {
             return Err(limit(format_args!(
                 "the query matches {total} documents, and FT.AGGREGATE takes at most {ROWS_MAX}; narrow the query"
             )));
@@ -433,19 +475,33 @@ impl Pipeline {
                 self.instructions
             )));
         }
-        let mut rows: Vec<Row> = slots
+        let rows: Vec<Row> = slots
             .iter()
             .map(|slot| Ok(Row { slot: Some(*slot), cells: cells(*slot)? }))
             .collect::<Parsed<_>>()?;
-        let is_absent =
-            |at: &&usize| !rows.is_empty() && rows.iter().all(|row| matches!(row.cells[**at], Cell::Missing));
-        if let Some(at) = self.undeclared.iter().find(is_absent) {
-            let name = quoted(&self.columns[*at].0.name);
-            return Err(error(format_args!(
-                "Property {name} is in no matching document; name it in LOAD if it is optional"
-            )));
-        }
-        for stage in &self.stages {
+        let is_present =
+            |nth: usize| rows.iter().any(|row| !matches!(row.cells[self.undeclared[nth]], Cell::Missing));
+        self.check_declared(|nth| rows.is_empty() || is_present(nth))?;
+        self.run_stages(0, (total, rows), meter)
+    }
+
+    /// Refuses a name that no match has. `is_present` is given an index of `undeclared`.
+    fn check_declared(&self, is_present: impl Fn(usize) -> bool) -> Outcome {
+        let Some(nth) = (0..self.undeclared.len()).find(|nth| !is_present(*nth)) else { return Ok(()) };
+        let name = quoted(&self.columns[self.undeclared[nth]].0.name);
+        Err(error(format_args!(
+            "Property {name} is in no matching document; name it in LOAD if it is optional"
+        )))
+    }
+
+    /// Runs the stages from the index `first` on.
+    fn run_stages(
+        &self,
+        first: usize,
+        (mut total, mut rows): (usize, Vec<Row>),
+        meter: &Meter,
+    ) -> Parsed<(usize, Vec<Row>)> {
+        for stage in &self.stages[first..] {
             let before = rows.len();
             rows = stage.run(rows, self.columns.len(), meter, self.is_legacy)?;
             total = match stage {
@@ -528,15 +584,9 @@ fn reserve_sort(meter: &Meter, rows: &[Row], mut positions: impl Iterator<Item =
     })
 }
 
-/// Missing values come last in either direction.
-pub(super) fn compare(keys: &[(usize, bool)], a: &Row, b: &Row) -> Ordering {
+fn compare(keys: &[(usize, bool)], a: &Row, b: &Row) -> Ordering {
     let mut orders =
-        keys.iter().map(|(position, is_descending)| match (&a.cells[*position], &b.cells[*position]) {
-            (a, b) if !is_descending || matches!(a, Cell::Missing) || matches!(b, Cell::Missing) => {
-                a.order(b)
-            }
-            (a, b) => b.order(a),
-        });
+        keys.iter().map(|(at, is_descending)| a.cells[*at].order_in(&b.cells[*at], *is_descending));
     orders.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
 }
 

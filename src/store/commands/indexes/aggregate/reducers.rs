@@ -1,9 +1,9 @@
 //! The reducers: the functions after `REDUCE` in `FT.AGGREGATE`.
 
-use super::aggregate::{Row, compare};
-use super::arguments::{Arguments, Parsed, choose, error, parse_number, quoted};
-use super::expression::Cell;
-use super::request::without_at;
+use super::{Row, compare};
+use crate::commands::indexes::arguments::{Arguments, Parsed, choose, error, parse_number, quoted};
+use crate::commands::indexes::expression::Cell;
+use crate::commands::indexes::request::without_at;
 use quorate_core::base::{Arrange, level};
 
 const REDUCERS: &[(&str, Reducer)] = &[
@@ -23,7 +23,7 @@ const REDUCERS: &[(&str, Reducer)] = &[
 const LEGACY_REDUCERS: usize = 6;
 
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Reducer {
+pub(in crate::commands::indexes) enum Reducer {
     Count,
     CountDistinct,
     Sum,
@@ -41,7 +41,7 @@ pub(super) enum Reducer {
 
 /// One parsed `REDUCE` clause.
 #[derive(Clone)]
-pub(super) struct Reduction<'a> {
+pub(in crate::commands::indexes) struct Reduction<'a> {
     pub reducer: Reducer,
     /// The names of the values that the reducer reads. `name` is the name of its result.
     pub arguments: Vec<&'a [u8]>,
@@ -88,9 +88,14 @@ impl<'a> Reduction<'a> {
     }
 }
 
+/// The index of a quantile among `count` sorted numbers.
+pub(super) fn quantile_rank(share: f64, count: usize) -> usize {
+    ((share * count as f64).ceil() as usize).saturating_sub(1)
+}
+
 impl Reducer {
-    /// Reduces one group of rows. `positions` are those of the reducer's arguments in a row. `is_legacy`
-    /// selects the rules of feature level 3.
+    /// Reduces a group whose rows are all at hand, and adds up its numbers in their order. `positions` are
+    /// those of the reducer's arguments in a row. `is_legacy` selects the rules of feature level 3.
     pub fn reduce(self, group: &[Row], positions: &[usize], is_legacy: bool) -> Parsed<Cell> {
         let [from, by @ ..] = positions else { return Ok(Cell::of(group.len() as f64)) };
         if let Reducer::First { is_descending } = self {
@@ -135,12 +140,8 @@ impl Reducer {
             .sqrt(),
             _ if numbers.is_empty() => f64::NAN,
             Reducer::Quantile(share) => {
-                *numbers
-                    .select_nth_unstable_by(
-                        ((share * count).ceil() as usize).saturating_sub(1),
-                        f64::total_cmp,
-                    )
-                    .1
+                let rank = quantile_rank(share, numbers.len());
+                *numbers.select_nth_unstable_by(rank, f64::total_cmp).1
             }
             Reducer::Average => sum / count,
             _ => sum,
