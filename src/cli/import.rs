@@ -16,7 +16,7 @@ use quorate_import::live::Live;
 use quorate_import::report::{NAMES_MAX, Report};
 use quorate_import::resp_client::Server;
 use quorate_import::target::Target;
-use quorate_import::values::{GEO_SET, Pass};
+use quorate_import::values::Pass;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::Token;
@@ -125,21 +125,13 @@ pub(crate) fn copy_file(path: &Path, target: &mut Target, output: Output) -> Res
     file::read(path, Pass::Compare(0), target, Progress::new("comparing keys", keys, output)).map(drop)
 }
 
-/// Reports the commands that the source has run and the cluster lacks, and keeps the problem about geo sets
-/// only if the source has run geo commands. Only a dry run fails for a missing command, because the counts
-/// include whatever an operator has typed since the source started.
+/// Reports the commands that the source has run and the cluster lacks. Only a dry run fails for a missing
+/// command, because the counts include whatever an operator has typed since the source started.
 fn report_commands(statistics: Option<Statistics>, is_dry_run: bool, report: &mut Report) {
     let Some(statistics) = statistics else {
-        if let Some((sets, names)) = report.problems.remove(GEO_SET) {
-            let (sets, first) = (count(sets, "sorted set"), &names[0]);
-            report.notes.push(format!(
-                "{sets}, such as {first}, may hold positions; the geo commands are not supported."
-            ));
-        }
         report.notes.extend(is_dry_run.then(|| "The source does not say which commands it has run.".into()));
         return;
     };
-    report.problems.retain(|reason, _| reason != GEO_SET || statistics.has_geo_commands());
     let (used, administrative) = statistics.missing();
     let mut note = |kind: &str, names: &[String]| {
         let text = format!("The source has run {kind} that the cluster lacks: {}.", names.join(", "));

@@ -27,10 +27,6 @@ impl Statistics {
         self.0.is_empty()
     }
 
-    pub fn has_geo_commands(&self) -> bool {
-        self.0.keys().any(|name| name.starts_with("geo"))
-    }
-
     /// The commands that Quorate lacks, with their calls: those of applications, and the administrative ones.
     pub fn missing(&self) -> (Vec<String>, Vec<String>) {
         let (mut used, mut administrative) = (Vec::new(), Vec::new());
@@ -72,11 +68,11 @@ mod tests {
 
     #[test]
     fn classifies_missing_commands_and_writes() {
-        let calls = "get:1 set:2 del:4 pfadd:8 sort:0 xgroup|create:16 function|load:32 function|list:64 JSON.GET:128 psync:256";
+        let calls = "get:1 set:2 del:4 vadd:8 sort:0 xgroup|create:16 function|load:32 function|list:64 JSON.GET:128 psync:256";
         let lines = calls.split(' ').map(|it| format!("cmdstat_{},usec=1\r\n", it.replace(':', ":calls=")));
         let statistics = Statistics::of(&Info::parse(&Reply::Text(String::from_iter(lines).into())));
         let (used, administrative) = statistics.missing();
-        assert_eq!(used, ["FUNCTION LOAD (32)", "PFADD (8)"]);
+        assert_eq!(used, ["FUNCTION LOAD (32)", "VADD (8)"]);
         assert_eq!(administrative, ["FUNCTION LIST (64)", "PSYNC (256)"]);
         assert_eq!([false, true].map(|is_replica| statistics.writes(is_replica)), [62, 58]);
     }

@@ -7,7 +7,6 @@
 use super::capacity;
 use super::fields::{self, Deadlines};
 use super::replacement::Replacement;
-use super::report::show;
 use super::resp_client::Reply;
 use super::target::{Target, now_ms};
 use quorate_control::members::Failure;
@@ -16,11 +15,6 @@ use quorate_resp::database;
 use quorate_resp::rdb::{Collection, Consumer, Counters, Group, Key, Piece, Sink, write};
 use quorate_resp::read::number;
 use std::rc::Rc;
-
-/// The reason under which sorted sets are reported whose scores could all be geohashes. Only the source's commands can confirm it.
-pub const GEO_SET: &str = "a geo set: it arrives as a sorted set, but the geo commands are not supported";
-const HYPERLOGLOG: &str =
-    "a HyperLogLog: it arrives as a string, but PFADD, PFCOUNT and PFMERGE are not supported";
 
 /// What one pass over the source's keys does with each value.
 #[derive(Clone, Copy)]
@@ -48,9 +42,6 @@ struct Position {
     deadlines: Deadlines,
     /// Its estimated size in the cluster.
     bytes: usize,
-    /// The warning to report, while all pieces look like a HyperLogLog or a geo set, whose commands Quorate
-    /// lacks.
-    unsupported_type: Option<&'static str>,
 }
 
 impl Pass {
@@ -98,9 +89,6 @@ impl Pass {
             Pass::Measure if at.is_begun => measure(target, &key, at.bytes),
             _ => {}
         }
-        if let Some(reason) = at.unsupported_type.filter(|_| !matches!(self, Pass::Copy)) {
-            target.problem(reason, show(&key));
-        }
         target.check().map(|()| at.is_begun || is_omitted)
     }
 }
@@ -121,8 +109,6 @@ impl Position {
             elements: self.elements + added,
             deadlines: self.deadlines.after(piece),
             bytes: self.bytes + capacity::size(piece),
-            unsupported_type: unsupported_type(piece)
-                .filter(|_| !self.is_begun || self.unsupported_type.is_some()),
         }
     }
 }
@@ -137,23 +123,6 @@ fn measure(target: &mut Target, key: &Rc<Key>, size: usize) {
         partition.bytes.update(|bytes| bytes.saturating_sub(reply.number().unwrap_or(0)));
         true
     });
-}
-
-/// Returns a warning if the piece looks like a HyperLogLog or a geo set. Redis stores these as a string and a
-/// sorted set.
-fn unsupported_type(piece: &Piece) -> Option<&'static str> {
-    // A geohash has 52 bits. Smaller ones than these lie in Antarctica.
-    let is_geohash = |score: f64| score.fract() == 0.0 && (1 << 42..1u64 << 52).contains(&(score as u64));
-    match piece {
-        Piece::String(value) => {
-            matches!(value[..], [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, _, _, _, _, _, _, _, _, ..])
-                .then_some(HYPERLOGLOG)
-        }
-        Piece::Elements(Collection::SortedSet, elements) => {
-            elements.iter().step_by(2).all(|score| number(score).is_some_and(is_geohash)).then_some(GEO_SET)
-        }
-        _ => None,
-    }
 }
 
 fn sizes(piece: &Piece) -> impl Iterator<Item = usize> {

@@ -6,6 +6,9 @@
 //! what follows `u32`, then for each argument its length `u32` and its bytes. The arguments do not include
 //! the command's name. A command with more than 65,535 arguments has `FLAG_WIDE`, and its reader counts them.
 //!
+//! The commands with numbers above 255 share the opcode `EXTENDED`. Their number of arguments is a `u8`, so
+//! they have `FLAG_WIDE` beyond 255 arguments. The byte after it is the command's number less 256.
+//!
 //! A store's *accounted* size is the number of bytes that it counts against its memory limit.
 
 use super::Op;
@@ -27,6 +30,56 @@ pub const FLAGS_DATABASE: u8 = 0xf0;
 pub const FLAGS_CONNECTION: u8 = FLAG_RESP3 | FLAGS_DATABASE;
 
 const HEADER: usize = 8;
+
+/// The opcode that the commands with numbers above 255 share, from feature level 6 on.
+pub const EXTENDED: u8 = 234;
+
+/// Says what a frame is: a command, or one of the internal messages that only have an opcode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Code {
+    pub opcode: u8,
+    /// Selects among the commands that share `EXTENDED`. It is 0 for any other opcode.
+    pub extension: u8,
+}
+
+impl From<u8> for Code {
+    #[inline]
+    fn from(opcode: u8) -> Code {
+        Code { opcode, extension: 0 }
+    }
+}
+
+impl From<Op> for Code {
+    #[inline]
+    fn from(op: Op) -> Code {
+        match (op as u16).to_le_bytes() {
+            [opcode, 0] => opcode.into(),
+            [extension, _] => Code { opcode: EXTENDED, extension },
+        }
+    }
+}
+
+impl Code {
+    /// The command, if this build knows it.
+    #[inline]
+    pub fn op(self) -> Option<Op> {
+        match self.opcode {
+            EXTENDED => Op::from_number(256 + usize::from(self.extension)),
+            opcode => Op::from_u8(opcode),
+        }
+    }
+
+    /// The first bytes of a frame with `count` arguments.
+    #[inline(always)]
+    fn header(self, flags: u8, count: usize) -> [u8; 4] {
+        let max = if self.opcode == EXTENDED { u8::MAX.into() } else { usize::from(u16::MAX) };
+        let [low, high] = (count.min(max) as u16).to_le_bytes();
+        [self.opcode, flags | if max < count { FLAG_WIDE } else { 0 }, low, high | self.extension]
+    }
+}
+
+/// The size of a HyperLogLog in its dense encoding, to which one element can raise it.
+pub const HYPERLOGLOG_BYTES: usize = 16 + 12 * 1024;
 
 /// The text of a floating-point number is shorter than this, as in Redis. A few bytes of input (`1e4000`) can give a result near it.
 pub const FLOAT_BYTES_MAX: usize = 5 * 1024;
@@ -71,7 +124,7 @@ pub fn growth_max(bytes: usize, count: usize, offset: Option<&[u8]>) -> u64 {
 
 /// Appends a command. `args` are those after the name.
 pub fn write<'a>(out: &mut Vec<u8>, op: Op, flags: u8, args: impl Iterator<Item = &'a [u8]>) {
-    write_frame(out, op as u8, flags, args);
+    write_frame(out, op, flags, args);
 }
 
 /// A batch of one command without flags.
@@ -83,9 +136,14 @@ pub fn encode(op: Op, args: &[&[u8]]) -> Vec<u8> {
 
 /// Appends a command with any opcode.
 #[inline]
-pub fn write_frame<'a>(out: &mut Vec<u8>, opcode: u8, flags: u8, args: impl Iterator<Item = &'a [u8]>) {
+pub fn write_frame<'a>(
+    out: &mut Vec<u8>,
+    code: impl Into<Code>,
+    flags: u8,
+    args: impl Iterator<Item = &'a [u8]>,
+) {
     let start = out.len();
-    out.extend_from_slice(&[opcode, flags, 0, 0, 0, 0, 0, 0]);
+    out.extend_from_slice(&[0; HEADER]);
     let mut count = 0usize;
     for arg in args {
         out.extend_from_slice(&(arg.len() as u32).to_le_bytes());
@@ -93,32 +151,26 @@ pub fn write_frame<'a>(out: &mut Vec<u8>, opcode: u8, flags: u8, args: impl Iter
         count += 1;
     }
     let length = (out.len() - start - HEADER) as u32;
-    let count = u16::try_from(count).unwrap_or_else(|_| {
-        out[start + 1] |= FLAG_WIDE;
-        u16::MAX
-    });
-    out[start + 2..start + 4].copy_from_slice(&count.to_le_bytes());
+    out[start..start + 4].copy_from_slice(&code.into().header(flags, count));
     out[start + 4..start + 8].copy_from_slice(&length.to_le_bytes());
 }
 
 /// Appends the bytes in `range` of what `write_frame` would append, so that a large command can be copied in steps.
 pub fn write_frame_part<'a>(
     out: &mut Vec<u8>,
-    (opcode, flags): (u8, u8),
+    (code, flags): (impl Into<Code>, u8),
     args: impl Iterator<Item = &'a [u8]> + Clone,
     range: std::ops::Range<usize>,
 ) {
     let (count, length) =
         args.clone().fold((0usize, 0), |(count, sum), arg| (count + 1, sum + 4 + arg.len()));
-    let (count, flags) = u16::try_from(count).map_or((u16::MAX, flags | FLAG_WIDE), |count| (count, flags));
     let mut at = 0;
     let mut put = |bytes: &[u8]| {
         let within = |position: usize| position.saturating_sub(at).min(bytes.len());
         out.extend_from_slice(&bytes[within(range.start)..within(range.end)]);
         at += bytes.len();
     };
-    put(&[opcode, flags]);
-    put(&count.to_le_bytes());
+    put(&code.into().header(flags, count));
     put(&(length as u32).to_le_bytes());
     for arg in args {
         put(&(arg.len() as u32).to_le_bytes());
@@ -156,6 +208,10 @@ impl<'a> Command<'a> {
         }
         self.op.keys(args)
     }
+    /// Whether it is a `SORT` that reads keys which it does not name.
+    pub fn has_patterns(&self) -> bool {
+        self.op.pattern_prefixes(self.args()).next().is_some()
+    }
     /// The same command without its first argument.
     pub fn without_first_argument(&self) -> Command<'a> {
         let mut args = self.args();
@@ -180,11 +236,16 @@ impl<'a> Command<'a> {
             Op::VersionPublish | Op::VersionMerge => growth + super::versions::GROWTH_MAX,
             Op::Xgroup if !creates(self.args()) => 0,
             // A sorted set stores each member twice, and a stream each consumer's name.
-            Op::Zadd | Op::Zincrby | Op::Xgroup => growth + self.args.len() as u64,
+            Op::Zadd | Op::Zincrby | Op::Geoadd | Op::Xgroup => growth + self.args.len() as u64,
+            Op::Pfadd | Op::Pfmerge => self.key_growth() + HYPERLOGLOG_BYTES as u64,
             Op::Hsetex => growth + 2 * self.non_value_bytes(),
             Op::Incrbyfloat | Op::Hincrbyfloat => growth + FLOAT_BYTES_MAX as u64,
             _ => growth,
         }
+    }
+    /// An upper bound of the accounted bytes of an empty record under the first argument.
+    fn key_growth(&self) -> u64 {
+        growth_max(self.args().next().map_or(0, <[u8]>::len), 2, None)
     }
     /// The total length of the arguments that are not values. `growth` counts it twice more, because a
     /// field's expiry time stores the field's name twice more.
@@ -252,11 +313,22 @@ impl<'a> Frame<'a> {
     pub fn args(&self) -> Args<'a> {
         Args { rest: self.args }
     }
+    /// Pass this, and not `opcode`, to `write_frame` to copy the frame.
+    #[inline]
+    pub fn code(&self) -> Code {
+        Code {
+            opcode: self.opcode,
+            extension: if self.opcode == EXTENDED { (self.count >> 8) as u8 } else { 0 },
+        }
+    }
     /// `None` for an unknown opcode.
     #[inline]
     pub fn command(&self) -> Option<Command<'a>> {
         let Frame { opcode, flags, count, args } = *self;
-        Some(Command { op: Op::from_u8(opcode)?, flags, count, args })
+        match Op::from_u8(opcode) {
+            Some(op) => Some(Command { op, flags, count, args }),
+            None => Some(Command { op: self.code().op()?, flags, count: count & 0xff, args }),
+        }
     }
     /// Like `command`, but also `None` for an opcode above the feature level, because an older replica of the
     /// same group may not know it.
@@ -314,6 +386,18 @@ impl<'a> Iterator for Frames<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_command_keeps_its_identity_and_its_arguments_when_its_frame_is_copied() {
+        for (op, count) in Op::ALL.iter().flat_map(|op| [0, 255, 256].map(|count| (*op, count))) {
+            let (bytes, mut copy) = (encode(op, &vec![&b"a"[..]; count]), Vec::new());
+            let frame = Frames::new(&bytes).next().unwrap();
+            write_frame_part(&mut copy, (frame.code(), 0), frame.args(), 0..usize::MAX);
+            assert_eq!(copy, bytes);
+            assert_eq!(frame.command().map(|it| (it.op, it.argument_count())), Some((op, count)));
+        }
+        assert_eq!(encode(Op::Getbit, &[b"k"]), b"\xea\0\x01\x01\x05\0\0\0\x01\0\0\0k");
+    }
 
     #[test]
     fn what_was_written_is_read_and_damage_stops_the_reader() {

@@ -132,6 +132,27 @@ impl<'a> Reference<'a> {
     pub fn parts(self) -> impl Iterator<Item = Part> + Clone + 'a {
         self.0.iter().map(decode_part)
     }
+    /// The parts that hold the bytes in `range`, as far as they exist: each with its index, and with those
+    /// bytes' range within it.
+    pub fn covering(self, range: Range<usize>) -> impl Iterator<Item = (usize, Part, Range<usize>)> + 'a {
+        let mut end = 0;
+        let before_end = self.parts().enumerate().map_while(move |(index, part)| {
+            let start = end;
+            end += part.len;
+            (start < range.end)
+                .then(|| (index, part, range.start.saturating_sub(start)..part.len.min(range.end - start)))
+        });
+        before_end.filter(|(.., within)| !within.is_empty())
+    }
+    /// Encodes the reference with another part at `index`.
+    pub fn with_part(self, index: usize, part: Part) -> Vec<u8> {
+        let mut out = Vec::with_capacity(MAGIC_BYTES + PART_BYTES * self.count());
+        out.put_slice(MAGIC);
+        out.put_slice(self.0[..index].as_flattened());
+        Reference::push(&mut out, part);
+        out.put_slice(self.0[index + 1..].as_flattened());
+        out
+    }
     /// The length of the value.
     pub fn len(self) -> usize {
         self.parts().map(|part| part.len).sum()

@@ -38,7 +38,7 @@ pub fn key_positions<'a>(
     op: Op,
     args: impl Iterator<Item = &'a [u8]> + Clone,
 ) -> Chain<Range<usize>, StepBy<Range<usize>>> {
-    let (destinations, skipped, span, step) = op.key_span(args.clone());
+    let (leading, skipped, span, step) = op.key_span(args.clone());
     let count = if op.key_access().is_empty() { 0 } else { args.count() };
-    (0..destinations.min(count)).chain((skipped..skipped.saturating_add(span).min(count)).step_by(step))
+    (0..leading.min(count)).chain((skipped..skipped.saturating_add(span).min(count)).step_by(step))
 }

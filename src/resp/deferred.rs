@@ -101,11 +101,12 @@ pub fn is_queueable<'a>(op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) ->
         Getdel | Getex | Getset | Lpop | Rpop | Lmove | Rpoplpush | Lmpop | Spop | Zpopmin | Zpopmax
         | Zmpop => true,
         Hgetex | Hgetdel | Xclaim | Xautoclaim | JsonArrpop => true,
+        Bitfield | Georadius | Georadiusbymember | Sort => true,
         _ => false,
     };
     let is_plain = match op.group() {
         Group::String | Group::Generic | Group::Hash | Group::List | Group::Set | Group::SortedSet => true,
-        Group::Stream | Group::Json => true,
+        Group::Stream | Group::Json | Group::Bitmap | Group::HyperLogLog | Group::Geo => true,
         _ => matches!(op, VersionPublish | VersionMerge),
     };
     is_plain

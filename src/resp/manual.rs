@@ -2,7 +2,7 @@
 
 use crate::acl::categories::absent_subcommands;
 use crate::command::Group;
-use crate::support::{ABSENT, ABSENT_AT_LEVEL_3, lists};
+use crate::support::{ABSENT, ABSENT_AT_LEVEL_3, ABSENT_AT_LEVEL_6, lists};
 use crate::table::{COMMANDS, find};
 use quorate_core::base::SortedMap;
 
@@ -12,7 +12,7 @@ static DIFFERENT: &[(&str, &str)] = &[
         "Has [quotas, and replicates users](../operating/users.md). The log also records unknown subcommands that a user may not run.",
         "acl",
     ),
-    ("`LIST` and `KILL` cover the answering node.", "client"),
+    ("`LIST`, `KILL` and `UNBLOCK` cover the answering node.", "client"),
     (
         "Describes [partitions](../using/clients.md#cluster-clients), and works without cluster mode.",
         "cluster",
@@ -50,6 +50,16 @@ static DIFFERENT: &[(&str, &str)] = &[
     (
         "Scripts are deterministic and have [budgets](../using/scripts.md#differences-from-redis).",
         "eval eval_ro evalsha evalsha_ro script",
+    ),
+    ("A [bitmap](../using/collections.md#bitmaps) may have 2^31 bits.", "bitfield setbit"),
+    ("Does not store the count in [the value](../using/collections.md#hyperloglog).", "pfcount"),
+    (
+        "Unsorted results have [another order](../using/collections.md#positions).",
+        "georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore",
+    ),
+    (
+        "Compares bytes, and [patterns](../using/collections.md#sorting) stay within one group.",
+        "sort sort_ro",
     ),
     ("A client can predict the member.", "spop"),
     ("See [JSON](../using/json.md#differences-from-redisjson).", "json.mset json.numincrby"),
@@ -97,7 +107,7 @@ pub fn page() -> String {
         .map(|it| (it.group.name().into(), it.name));
     let different = shared.map(|it| (difference(it.name), it.name)).filter(|(note, _)| !note.is_empty());
     let mut absent = SortedMap::new();
-    for (advice, names) in ABSENT_AT_LEVEL_3.iter().chain(&ABSENT) {
+    for (advice, names) in ABSENT_AT_LEVEL_3.iter().chain(&ABSENT).chain(&ABSENT_AT_LEVEL_6) {
         absent.extend(
             names.split(' ').filter(|name| find(name.as_bytes()).is_none()).map(|name| (name, *advice)),
         );

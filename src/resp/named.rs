@@ -4,7 +4,8 @@
 //! ```text
 //! ONCE   [opcode u8 · is full u8 · sequence u64 · quota u64 · client id] [argument]...
 //! ```
-//! The opcode and the arguments are those of the named command.
+//! The opcode and the arguments are those of the named command. For a command that shares its opcode, the upper
+//! seven bits of the second byte are the extension (`batch::Code`).
 //!
 //! From feature level 6 on, the quota field may be *extended* with an owner and a flag. Lower levels take an
 //! extended field for a very large quota, which is harmless, so a native client need not know the level.
@@ -14,6 +15,7 @@
 //! ```
 
 use super::Op;
+use super::batch::Code;
 use bytes::{Buf, BufMut};
 use quorate_core::base::{Stamp, level};
 use siphasher::sip::SipHasher13;
@@ -119,7 +121,9 @@ impl<'a> Name<'a> {
 
     pub fn encode<'b>(&self, buffer: &'b mut [u8; NAME_BYTES_MAX]) -> &'b [u8] {
         let mut out = &mut buffer[..];
-        out.put_slice(&[self.op as u8, u8::from(self.is_full)]);
+        const { assert!(Op::TABLE_LEN <= 256 + 128) };
+        let Code { opcode, extension } = self.op.into();
+        out.put_slice(&[opcode, extension << 1 | u8::from(self.is_full)]);
         out.put_u64_le(self.sequence);
         out.put_u64_le(self.quota);
         out.put_slice(self.client.bytes);
@@ -130,9 +134,12 @@ impl<'a> Name<'a> {
     }
     pub fn decode(bytes: &'a [u8]) -> Option<Name<'a>> {
         let (mut fixed, client) = bytes.split_at_checked(FIXED_BYTES)?;
-        let op = Op::from_u8(fixed.get_u8())
+        let (opcode, second) = (fixed.get_u8(), fixed.get_u8());
+        let op = Code { opcode, extension: second >> 1 }
+            .op()
             .filter(|op| !matches!(op, Op::Once | Op::Watch) && !op.is_internal())?;
-        let (is_full, sequence, quota) = (fixed.get_u8() != 0, fixed.get_u64_le(), fixed.get_u64_le());
+        let is_full = second != Code::from(op).extension << 1;
+        let (sequence, quota) = (fixed.get_u64_le(), fixed.get_u64_le());
         Some(Name { op, is_full, sequence, quota, client: ClientId::parse(client)? })
     }
 }

@@ -34,6 +34,9 @@ pub fn double_text(number: f64) -> String {
     if number.fract() == 0.0 && number != 0.0 && number.abs() <= (i64::MAX / 2) as f64 {
         return (number as i64).to_string();
     }
+    if (1e-3..1e4).contains(&number.abs()) {
+        return number.to_string();
+    }
     let scientific = format!("{number:e}");
     let Some((mantissa, exponent)) = scientific.split_once('e') else { return scientific };
     let exponent: i32 = exponent.parse().unwrap_or(0);

@@ -24,7 +24,7 @@ pub fn skip(batch: &[u8], is_skipped: impl Fn(usize) -> bool) -> Vec<u8> {
         let flags = frame.flags & FLAG_RESP3;
         // A `SCOPE` is never skipped, or the next command would run without its user's access rules.
         if !is_skipped(number) || op == Some(Op::Scope) {
-            write_frame(&mut out, frame.opcode, frame.flags, frame.args());
+            write_frame(&mut out, frame.code(), frame.flags, frame.args());
         // `DEFERRED` and `ONCE` commands are retried automatically, so keep the wrapper, which uses up the
         // sequence number.
         } else if op == Some(Op::Deferred) {

@@ -61,6 +61,9 @@ pub(crate) static ABSENT: [(&str, &str); 8] = [
     ("", "hotkeys lolwut trimslots"),
 ];
 
+/// Newer advice from feature level 6 on, which takes precedence over both lists above.
+pub(crate) static ABSENT_AT_LEVEL_6: [(&str, &str); 1] = [("", "pfdebug pfselftest")];
+
 /// Whether the space-separated list `names` has `name`, ignoring case.
 pub(crate) fn lists(names: &str, name: &[u8]) -> bool {
     names.split(' ').any(|known| known.as_bytes().eq_ignore_ascii_case(name))
@@ -68,7 +71,8 @@ pub(crate) fn lists(names: &str, name: &[u8]) -> bool {
 
 /// The error for a command that is not available at this feature level, if Redis has it.
 pub fn refusal(name: &[u8], level: u64) -> Option<String> {
-    let later = ABSENT.iter().filter(|_| level::V4 <= level);
+    let latest = ABSENT_AT_LEVEL_6.iter().filter(|_| level::V6 <= level);
+    let later = latest.chain(ABSENT.iter().filter(|_| level::V4 <= level));
     let (advice, _) = later.chain(&ABSENT_AT_LEVEL_3).find(|(_, names)| lists(names, name))?;
     let (name, colon) = (name.escape_ascii(), if advice.is_empty() { "" } else { ": " });
     Some(format!("ERR unknown command '{name}', this server does not support it{colon}{advice}"))

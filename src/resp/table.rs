@@ -8,7 +8,7 @@ pub fn unsupported(name: &[u8]) -> Option<String> {
     crate::support::refusal(name, quorate_core::base::level::NEWEST).filter(|_| find(name).is_none())
 }
 
-/// Packs a name into two 64-bit words that differ for different names of the same length. Letters are
+/// Packs a name into two 64-bit words that differ for different short names of the same length. Letters are
 /// converted to upper case by clearing a bit. That changes other bytes too, but never into a letter, and
 /// `find` compares a name that has other bytes in full.
 #[inline]
@@ -29,7 +29,9 @@ const fn words(name: &[u8]) -> (u64, u64) {
 }
 
 const BUCKETS: usize = 512;
-const NAME_BYTES_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 20;
+/// `words` covers a name of this length.
+const PACKED_BYTES_MAX: usize = 16;
 
 #[inline]
 const fn bucket_of((first, last): (u64, u64), len: usize) -> usize {
@@ -41,8 +43,8 @@ const fn bucket_of((first, last): (u64, u64), len: usize) -> usize {
 struct Bucket {
     words: (u64, u64),
     len: u8,
-    /// Whether the name has a dot or an underscore.
-    has_punctuation: bool,
+    /// Whether `words` can be equal for another name, because this one is long or has a dot or an underscore.
+    is_ambiguous: bool,
     /// The index into `COMMANDS` plus one, or 0 for an empty bucket.
     command: u16,
 }
@@ -51,7 +53,7 @@ struct Bucket {
 /// inserted first, so they need no probing.
 static INDEX: [Bucket; BUCKETS] = {
     assert!(COMMANDS.len() < BUCKETS * 5 / 8 && BUCKETS == 1 << (64 - 55));
-    let mut index = [Bucket { words: (0, 0), len: 0, has_punctuation: false, command: 0 }; BUCKETS];
+    let mut index = [Bucket { words: (0, 0), len: 0, is_ambiguous: false, command: 0 }; BUCKETS];
     let mut i = 0;
     while i < COMMANDS.len() {
         let name = COMMANDS[i].name.as_bytes();
@@ -65,8 +67,8 @@ static INDEX: [Bucket; BUCKETS] = {
         while letters < name.len() && name[letters].is_ascii_lowercase() {
             letters += 1;
         }
-        let has_punctuation = letters < name.len();
-        index[at] = Bucket { words, len: name.len() as u8, has_punctuation, command: i as u16 + 1 };
+        let is_ambiguous = letters < name.len() || PACKED_BYTES_MAX < name.len();
+        index[at] = Bucket { words, len: name.len() as u8, is_ambiguous, command: i as u16 + 1 };
         i += 1;
     }
     index
@@ -87,7 +89,7 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
         }
         if found.words == words && found.len as usize == name.len() {
             let command = &COMMANDS[found.command as usize - 1];
-            let is_equal = !found.has_punctuation || command.name.as_bytes().eq_ignore_ascii_case(name);
+            let is_equal = !found.is_ambiguous || command.name.as_bytes().eq_ignore_ascii_case(name);
             return is_equal.then_some(command);
         }
         at = (at + 1) % BUCKETS;
@@ -107,8 +109,9 @@ mod tests {
     #[test]
     fn the_opcodes_of_released_feature_levels_are_fixed() {
         let count = |level| Op::ALL.iter().filter(|op| op.level() == level).count();
-        assert_eq!([1, 2, 3, 4].map(count), [41, 19, 139, 22]);
-        assert!(Op::ALL.iter().all(|op| (*op as u8) < 240));
+        assert_eq!([1, 2, 3, 4, 5].map(count), [41, 19, 139, 22, 14]);
+        assert!(Op::ALL.iter().all(|op| crate::batch::Code::from(*op).opcode < 240));
+        assert_eq!(Op::from_u8(crate::batch::EXTENDED), None);
     }
 
     #[test]
@@ -126,7 +129,7 @@ mod tests {
             }
             assert!(unsupported(command.name.as_bytes()).is_none());
         }
-        assert!(unsupported(b"GEOADD").is_some());
+        assert!(unsupported(b"FCALL").is_some());
     }
 
     #[test]
@@ -145,7 +148,7 @@ mod tests {
             }
         }
         assert_eq!(find(b""), None);
-        assert_eq!(find(&[b'g'; 17]), None);
+        assert_eq!(find(&[b'g'; NAME_BYTES_MAX + 1]), None);
     }
 
     #[test]

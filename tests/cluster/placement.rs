@@ -94,6 +94,14 @@ fn the_front_ends_of_a_node_share_its_clients_and_act_as_one() {
         let script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
         assert_eq!(client.served(["EVAL", script, "2", "a", "b"]), Reply::Integer(count));
     }
+    for at in 1..9 {
+        let Reply::Integer(id) = ids[at] else { panic!("{ids:?}") };
+        let unblock = format!("CLIENT UNBLOCK {id} ERROR");
+        assert_eq!(clients[0].call(&unblock[..]), Reply::Integer(0));
+        clients[at].send(&["BLPOP", "jobs", "0"]).unwrap();
+        clients[0].ask_until(&unblock[..], |reply| *reply == Reply::Integer(1));
+        assert!(clients[at].reply().unwrap().is_error("UNBLOCKED"));
+    }
     clients[1..4].iter_mut().for_each(|client| _ = client.call(["SUBSCRIBE", "news"]));
     assert_eq!(
         clients[0].call(["PUBSUB", "NUMSUB", "news"]),

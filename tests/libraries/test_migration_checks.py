@@ -199,7 +199,10 @@ def test_what_is_hidden_or_useless_is_named(cluster: Cluster, start_redis: Any) 
     source("FUNCTION LOAD", "#!lua name=lib\nredis.register_function('f', function() end)")
     code, report = tool(cluster, "import", "--from", url)
     names = [name.split()[0] for name in problems(report)]
-    assert (code, names) == (7, ['"app:seen"', '"app:shops"', '"secret"', "libraries"]), report
+    assert (code, names) == (7, ['"secret"', "libraries"]), report
+    assert [connect(cluster.port)(line) for line in ("PFCOUNT app:seen", "GEOHASH app:shops a")] == [
+        source(line) for line in ("PFCOUNT app:seen", "GEOHASH app:shops a")
+    ]
 
 
 def test_a_piped_file_comes_in_without_its_expired_fields(cluster: Cluster, start_redis: Any, tmp_path: Path) -> None:
@@ -237,10 +240,11 @@ def test_a_dry_run_predicts_memory_and_missing_commands(cluster: Cluster, start_
         assert sum(it["memory"] for it in report["classes"]) == pytest.approx(used, rel=0.03)
     succeed(cluster, "ctl", "groups", "set-quota", "--name", "small", "--maxmemory", "1MiB")
     source("SETBIT small:bits 16000000 1")
+    source("LCS small:a small:b")
     source("SAVE")
     code, report = tool(cluster, *words, "--dry-run")
     assert (code, report["fits"], connect(cluster.port)("EXISTS small:bits")) == (7, False, 0)
-    assert problems(report) == ["SETBIT (1)", "the class small needs about 1.91 MiB, and may hold 1.00 MiB"]
+    assert problems(report) == ["LCS (1)", "the class small needs about 1.91 MiB, and may hold 1.00 MiB"]
     assert "SAVE (1)" in json.dumps(report["notes"])
 
 

@@ -1,4 +1,4 @@
-//! A differential test: random commands on lists, sets, sorted sets and hashes must get the same replies from
+//! A differential test: random commands on collections, bitmaps and HyperLogLogs must get the same replies from
 //! the store as from Redis 7.4 or newer.
 
 use super::{Ours, Redis, argv, pick, shown};
@@ -86,6 +86,40 @@ const FIELD_EXPIRY: &str = "HSET $h $e $n ?$e,$e; HSETNX $h $e $e; HDEL $h $e ?$
     HSETEX $h ?FNX|fxx ?EXAT|PXAT,$S FIELDS 2 $e $n $e $e; HSETEX $h ?PXAT,$M FIELDS 1 $e $e ?KEEPTTL ?FXX|FNX; \
     HSETEX $h KEEPTTL FIELDS 2 $e $e $e $e; HGETEX $h ?EXAT,$S FIELDS 2 $e $e; HGETEX $h ?PERSIST FIELDS 1 $e ?PXAT,$M; \
     HGETEX $h EX|PX 0|-1 FIELDS 1 $e; COPY $h $k REPLACE; TYPE|PEXPIRETIME $h";
+/// Offsets stay below 2^31, where the store's limit has its own error. No signed field is set to a number that
+/// lies 2^63 below its maximum, which Redis saturates upwards.
+const BITMAPS: &str = "SETBIT $y $o 0|1|1; SETBIT $y $o 1; GETBIT $y $o; BITCOUNT $y; BITCOUNT $y $r $r ?BYTE|bit; \
+    BITPOS $y 0|1 ?$r; BITPOS $y 0|1 $r $r ?BYTE|BIT; BITOP AND|or|XOR $y $y ?$y ?$y; BITOP NOT $y $y; STRLEN $y; \
+    BITFIELD $y ?OVERFLOW,WRAP|SAT|fail SET|INCRBY $w $o|#3 $v ?GET,$w,$o ?OVERFLOW,SAT|FAIL ?INCRBY,$w,$o,$v; \
+    BITFIELD $y OVERFLOW WRAP|SAT|FAIL SET $w 5 $v INCRBY $w 5 $v GET i64 0; BITFIELD|BITFIELD_RO $y ?GET,$w,$o|#1; \
+    BITFIELD_RO $y GET $w $o ?SET,u1,0,1; SETRANGE $y $n $e; GETRANGE $y 0 40; PEXPIREAT $y 9000000000000; PEXPIRETIME $y; \
+    COPY $y $y REPLACE; DEL $y; RPUSH l1 e; GETBIT|BITCOUNT|BITPOS l1 1; BITOP OR $y $y l1; BITFIELD l1 SET u1 0 1";
+/// The operations that came with Redis 8.2.
+const NEWER_BITMAPS: &str = "BITOP DIFF|DIFF1|andor|ONE $y $y ?$y ?$y";
+/// `p1` is no destination of a merge, which can join the runs of a sparse value differently. Bytes 8 to 15 hold
+/// the count, which only Redis stores.
+const HYPERLOGLOGS: &str = "PFADD p1|p2|p3 ?$u ?$u; PFADD p1|p2|p3 $U; PFADD p1|p2 $U; PFCOUNT p1|p2|p3|p4; \
+    PFCOUNT p1|p2|p3|p4 p2|p3|p4|none ?p3; PFMERGE p2|p4 ?p1|p3 ?p2|p3|none; GETRANGE p1 16 -1; GETRANGE p1|p2|p4 0 7; \
+    DEL p2|p3|p4|p4; PEXPIREAT p2|p4 9000000000000; PEXPIRETIME p2|p4; SET bad HYLL|text; RPUSH l1 e; \
+    PFADD|PFCOUNT|PFMERGE bad|l1 ?p1; PFCOUNT|PFMERGE p4 bad|l1";
+/// Redis leaves the order of matches unspecified, so a search keeps an order even if it loses its last word.
+const POSITIONS: &str = "GEOADD g1|g2 ?NX|XX ?CH $p $e ?$p,$e; GEOADD g1|g2 $G; GEOADD g1 181|0 86|-86 e; ZSCORE g1|g2 $e; \
+    GEOPOS|GEOHASH g1|g2|none ?$e ?$e; GEODIST g1|g2|none $e $e ?m|KM|mi|ft; ZRANGE g2|g3 0 -1 WITHSCORES; \
+    GEOSEARCH g1|g2|none FROMLONLAT $p BYRADIUS $d km|mi ASC ASC|DESC ?COUNT,$n ?WITHDIST ?WITHCOORD ?WITHHASH; \
+    GEOSEARCH g1|g2|none FROMMEMBER $e BYBOX $d $d km|m COUNT 5|9999 ?WITHDIST ?BYRADIUS,1,m; \
+    GEOSEARCH g1 ?FROMMEMBER,$e ?BYBOX,1,1,ft WITHDIST WITHHASH ASC ASC ASC ?ANY; \
+    GEOSEARCHSTORE g3 g1|g2|none FROMLONLAT $p BYBOX $d $d km ?DESC ?COUNT,$n ?STOREDIST; \
+    GEOSEARCHSTORE g2|g3 g1|g2 FROMMEMBER $e BYRADIUS $d km ?COUNT,$n ?WITHHASH; \
+    GEORADIUS|GEORADIUS_RO g1|g2|none $p $d km ASC ASC ?WITHDIST ?COUNT,$n ?STORE|STOREDIST,g3; \
+    GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO g1|g2|none $e $d km DESC DESC ?WITHCOORD ?STORE,g3; \
+    RPUSH l1 e; GEOPOS|GEOHASH l1 e; GEOADD l1 1 1 e; GEORADIUS l1 1 1 1 m";
+/// Redis leaves the order of a set, and that of equal texts of `BY`, unspecified. So no reply shows them.
+const SORTING: &str = "RPUSH l1 $n $f; RPUSH l2 $e $n; SADD s1 $n $f; ZADD z1 $f $n; SET w0|w1|w2|w3 $f|$f|$e; \
+    HSET h0|h1|h2 f|g $f; SORT|SORT_RO l1|l2|s1|z1|none|w1 ?ASC|DESC ?ALPHA ?LIMIT,$i,$i ?GET,#|w*|h*->f|x ?GET,#|*1|h*->; \
+    SORT s1 BY w*|h*->f ?DESC STORE out; \
+    SORT|SORT_RO l1|l2|z1 BY w*|h*->f|h*->g ?DESC ?LIMIT,$n,$n ?GET,w* ?STORE,out; \
+    SORT l1|l2|z1 BY w* GET w* ALPHA ?DESC ?LIMIT,$n,$n; SORT l1|l2|z1 BY nosort ?DESC ?LIMIT,$i,$i ?GET,w*; \
+    SORT l1|l2|s1|z1|none ?BY,nosort ?DESC ?ALPHA ?LIMIT,$n,$i ?GET,#,GET,h*->f STORE out|out|l1; LRANGE out 0 -1";
 /// Commands to which `generate` appends up to 250 elements, to make collections of several pages.
 const BULK: &str = "RPUSH $l; SADD $s; ZADD $z; ZADD x; HSET $h";
 const ALL: &[&str] = &[LISTS, LISTS, SETS, SORTED_SETS, SORTED_SETS, OTHERS];
@@ -102,6 +136,9 @@ const STRAY: &[&str] =
 ///   `$b` a score bound, `$x` a lexicographic bound.
 /// - Times: `$S` and `$M` a deadline in seconds and milliseconds, `$c` a condition of an expiry, `$t` a
 ///   timeout.
+/// - Bitmaps: `$y` a key, `$o` an offset, `$r` an end of a range, `$w` a type, `$v` a value.
+/// - `$u` one of many elements, `$d` a distance, `$p` the two words of a position. `$U` is a run of `$u`, and
+///   `$G` one of positions with members.
 fn word(prng: &mut Prng, choices: &str, is_large: bool) -> String {
     let choice = pick(prng, &choices.split('|').collect::<Vec<_>>());
     let range = if is_large && prng.chance(3, 4) { 600 } else { 8 };
@@ -127,6 +164,30 @@ fn word(prng: &mut Prng, choices: &str, is_large: bool) -> String {
         "$S" => (9_000_000_000 + prng.below(3)).to_string(),
         "$M" => (9_000_000_000_000 + 500 * prng.below(5)).to_string(),
         "$t" => pick(prng, &["0", "1", "0.25", "0", "1", "-1", "soon"]).into(),
+        "$y" => format!("y{}", 1 + prng.below(3)),
+        // Near the ends of chunks, on both sides of the size at which a string gets chunks.
+        "$o" | "$r" if is_large && prng.chance(3, 4) => {
+            let bytes = (65_536 * (14 + prng.below(5)) - prng.below(9)) as i64;
+            let factor = if choice == "$o" { 8 } else { [1, 8, -1][prng.below(3) as usize] };
+            (factor * bytes + prng.below(8) as i64).to_string()
+        }
+        "$o" => prng.below(100).to_string(),
+        "$r" => ((prng.below(241) as i64 - 120) / (1 << prng.below(4))).to_string(),
+        "$w" => word(prng, "i1|i3|i8|i17|i60|i64|u1|u3|u8|u17|u63|u64", is_large),
+        "$v" => ((prng.next_u64() as i64 / 4 * 3) >> (21 * prng.below(4)).min(60)).to_string(),
+        "$u" => format!("{}{}", &"element of a set "[..prng.below(17) as usize], prng.below(3000)),
+        "$d" => (prng.below(1000) as f64 * [0.001, 0.1, 1.5][prng.below(3) as usize]).to_string(),
+        "$p" => {
+            let (longitude, latitude) = [(13.0, 52.0), (179.5, -20.0), (0.0, 0.0)][prng.below(3) as usize];
+            let [east, north] = [(); 2].map(|()| (prng.below(4_000_000) as f64 - 2e6) / 1e6);
+            format!("{}\n{}", (longitude + east + 180.0) % 360.0 - 180.0, latitude + north)
+        }
+        "$U" | "$G" => {
+            let (parts, most) =
+                if choice == "$U" { (&["$u"][..], 300) } else { (&["$p", "$e"][..], range / 4) };
+            let parts = parts.repeat(1 + prng.below(most) as usize);
+            Vec::from_iter(parts.into_iter().map(|part| word(prng, part, is_large))).join("\n")
+        }
         literal => literal.into(),
     }
 }
@@ -148,7 +209,9 @@ fn generate(prng: &mut Prng, groups: &[&str], is_large: bool) -> Vec<Vec<u8>> {
     }
     parts.retain(|part| !part.starts_with('?') || prng.chance(1, 2));
     let choices = parts.iter().flat_map(|part| part.trim_start_matches('?').split(','));
-    let mut command: Vec<String> = choices.map(|choices| word(prng, choices, is_large)).collect();
+    let mut command: Vec<String> = choices
+        .flat_map(|it| Vec::from_iter(word(prng, it, is_large).split('\n').map(String::from)))
+        .collect();
     // Corrupts one command in ten. Scans are left intact, because a scan in several steps returns cursors
     // that differ from Redis's.
     if prng.chance(1, 10) && !command[0].ends_with("SCAN") && !template.starts_with("ZADD x") {
@@ -232,4 +295,43 @@ fn random_commands_on_expiring_fields_get_the_replies_of_redis() {
     };
     compare("small-fields", 20, 600, |prng| generate_for_fields(prng, false), without_times);
     compare("paged-fields", 4, 1000, |prng| generate_for_fields(prng, true), without_times);
+}
+
+#[test]
+fn random_commands_on_bitmaps_get_the_replies_of_redis() {
+    compare("small-bitmaps", 10, 600, |prng| generate(prng, &[BITMAPS], false), |_, reply| reply);
+    compare("chunked-bitmaps", 2, 400, |prng| generate(prng, &[BITMAPS], true), |_, reply| reply);
+    let Some(mut redis) = Redis::start_recent("newer-bitmaps") else { return };
+    if redis.connection.call(&argv("BITOP ONE a b")).starts_with('-') {
+        return crate::skip("QUORATE_REDIS_SERVER names no Redis 8.2 or newer");
+    }
+    let generate = |prng: &mut Prng| generate(prng, &[BITMAPS, BITMAPS, BITMAPS, NEWER_BITMAPS], false);
+    compare("combined-bitmaps", 4, 600, generate, |_, reply| reply);
+}
+
+#[test]
+fn random_commands_on_hyperloglogs_get_the_replies_of_redis() {
+    compare("hyperloglogs", 6, 400, |prng| generate(prng, &[HYPERLOGLOGS], false), |_, reply| reply);
+}
+
+/// Rounds the fractions in a reply to 12 digits. Redis's last digits depend on its version and its C library.
+fn rounded(_: &[Vec<u8>], reply: String) -> String {
+    let round = |word: &str| {
+        let (text, end) = word.split_at(word.trim_end_matches(['"', ']', ' ']).len());
+        let number = text.parse::<f64>().ok().filter(|_| text.contains('.') && 12 < text.len());
+        number.map_or(word.into(), |number| format!("{number:.11e}{end}"))
+    };
+    reply.split_inclusive(['"', ',', ']', ' ']).map(round).collect()
+}
+
+#[test]
+fn random_commands_on_positions_get_the_replies_of_redis() {
+    compare("few-positions", 10, 500, |prng| generate(prng, &[POSITIONS], false), rounded);
+    compare("paged-positions", 2, 500, |prng| generate(prng, &[POSITIONS], true), rounded);
+}
+
+#[test]
+fn random_sorts_get_the_replies_of_redis() {
+    compare("small-sorts", 20, 200, |prng| generate(prng, &[SORTING], false), |_, reply| reply);
+    compare("paged-sorts", 2, 300, |prng| generate(prng, &[SORTING], true), |_, reply| reply);
 }

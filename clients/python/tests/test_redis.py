@@ -214,7 +214,7 @@ def errors(client: Any) -> Iterator[Any]:
     yield outcome(client.pipeline().set("a", 1).execute_command("INCR").execute)
     yield outcome(client.pipeline().set("a", 1).set("other:a", 1).execute)
     yield outcome(client.pipeline(transaction=False).set("a", "x").incr("a").execute)
-    yield outcome(lambda: client.pfadd("a", 1))
+    yield outcome(lambda: client.fcall("f", 0))
     yield outcome(lambda: client.blpop("list", -1))
     yield outcome(lambda: client.eval("redis.call('INCR', 'runs') return redis.error_reply('EXPIRED token')", 0))
     yield client.get("runs")

@@ -17,7 +17,7 @@ fn is_error(reply: &[u8]) -> bool {
 
 /// Encodes a command with the same connection flags, such as the RESP version, as `command`.
 fn like(command: &Command<'_>, op: Op, args: &[&[u8]]) -> Vec<u8> {
-    frame(op as u8, command.flags & FLAGS_CONNECTION, args)
+    frame(op, command.flags & FLAGS_CONNECTION, args)
 }
 
 /// Whether a move takes from the right end, and whether it adds there. `None` if the store would refuse its arguments.
@@ -155,7 +155,7 @@ impl Program<'_> {
     async fn borrow(&mut self, command: &Command<'_>, whole: &[u8]) -> Option<Vec<u8>> {
         let (keys, is_rename) =
             (Vec::from_iter(command.keys()), matches!(command.op, Op::Rename | Op::Renamenx));
-        let home = group_of(self.class, keys.get(usize::from(is_rename || command.op == Op::Copy))?);
+        let home = group_of(self.class, keys.get(command.op.destination_index())?);
         let mut foreign = SortedMap::<GroupId, Vec<u8>>::new();
         keys.iter().for_each(|key| {
             foreign.entry(group_of(self.class, key)).or_default().extend(frame(0, 0, &[key]))

@@ -13,6 +13,7 @@ pub(crate) mod offline;
 mod program;
 mod recovery;
 mod runtime;
+#[allow(clippy::cast_enum_truncation, reason = "no search command shares its opcode")]
 mod search;
 mod single;
 pub(crate) mod split;

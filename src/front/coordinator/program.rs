@@ -46,7 +46,7 @@ pub(super) struct Program<'a> {
 pub(super) fn encode(batch: &[u8], is_tentative: bool) -> Vec<u8> {
     let Some(Scoped { scope, frame, .. }) = Scoped::all(batch).next() else { return Vec::new() };
     let (mut program, flag) = (scope.to_vec(), if is_tentative { FLAG_SHARE } else { 0 });
-    write_frame(&mut program, frame.opcode, frame.flags & FLAGS_CONNECTION | flag, frame.args());
+    write_frame(&mut program, frame.code(), frame.flags & FLAGS_CONNECTION | flag, frame.args());
     program
 }
 
@@ -163,7 +163,7 @@ impl Program<'_> {
         for step in Frames::new(steps) {
             let flags = step.flags & FLAGS_CONNECTION | if is_named { FLAG_RESP3 } else { 0 };
             let Some(command) = step.command().filter(|_| is_dependent(self.class, &step)) else {
-                write_frame(&mut waiting, step.opcode, flags, step.args());
+                write_frame(&mut waiting, step.code(), flags, step.args());
                 continue;
             };
             replies.extend(self.together(Verb::Run, &std::mem::take(&mut waiting)).await?);

@@ -11,7 +11,7 @@ use super::runtime::integer;
 use quorate_catalog::{Class, key_slot};
 use quorate_core::base::{GroupId, SortedMap};
 use quorate_resp::Op;
-use quorate_resp::batch::{Command, FLAGS_CONNECTION, Frame, Frames, write_frame};
+use quorate_resp::batch::{Code, Command, FLAGS_CONNECTION, Frame, Frames, write_frame};
 use quorate_resp::command::Group;
 use quorate_resp::coordination::locks::{self, Locks};
 use quorate_resp::coordination::search::{is_scattered, names_index};
@@ -66,7 +66,7 @@ pub(super) fn steps_of(command: &Command<'_>) -> Vec<u8> {
     let mut steps = Vec::new();
     match command.op {
         Op::Exec => steps.extend_from_slice(command.args().nth(1).unwrap_or_default()),
-        op => write_frame(&mut steps, op as u8, command.flags & FLAGS_CONNECTION, command.args()),
+        op => write_frame(&mut steps, op, command.flags & FLAGS_CONNECTION, command.args()),
     }
     steps
 }
@@ -163,7 +163,7 @@ impl<'a> Atomic<'a> {
                         .for_each(|(command, _)| locks::of_command(command, &mut atomic.share(group).locks));
                     (
                         Merge::Agree,
-                        vec![atomic.push(group, (step.opcode, step.flags), &Vec::from_iter(step.args()))],
+                        vec![atomic.push(group, (step.code(), step.flags), &Vec::from_iter(step.args()))],
                     )
                 }
             };
@@ -189,15 +189,15 @@ impl<'a> Atomic<'a> {
         self.shares.entry(group).or_default()
     }
 
-    fn push(&mut self, group: GroupId, (opcode, flags): (u8, u8), args: &[&[u8]]) -> GroupId {
-        write_frame(&mut self.share(group).commands, opcode, flags & FLAGS_CONNECTION, args.iter().copied());
+    fn push(&mut self, group: GroupId, (code, flags): (Code, u8), args: &[&[u8]]) -> GroupId {
+        write_frame(&mut self.share(group).commands, code, flags & FLAGS_CONNECTION, args.iter().copied());
         group
     }
 
     fn split(&mut self, command: &Command<'_>) -> (Merge, Vec<GroupId>) {
         use Op::*;
         let (op, args, head) =
-            (command.op, Vec::from_iter(command.args()), (command.op as u8, command.flags));
+            (command.op, Vec::from_iter(command.args()), (Code::from(command.op), command.flags));
         let (mut groups, mut pieces) = (Vec::new(), Vec::new());
         for key in command.keys() {
             let group = group_of(self.class, key);
@@ -209,6 +209,8 @@ impl<'a> Atomic<'a> {
         }
         if names_index(op) {
             groups = self.class.groups().collect();
+        }
+        if names_index(op) || command.has_patterns() {
             groups.iter().for_each(|group| self.share(*group).locks.push(locks::WHOLE));
         }
         if matches!(op, Xread | Xreadgroup)

@@ -21,6 +21,7 @@ use crate::batching::reply_size::SMALL_BYTES;
 use crate::outcome::Kind as BatchKind;
 use crate::replies::order::failure_text;
 use crate::replies::plan::{Boundary, Dropped, Plan, Purpose, SpanPlan};
+use crate::shared::census::Interruption;
 use crate::shared::hub::Turn;
 use bytes::Bytes;
 use quorate_core::base::{Instant, Stamp};
@@ -47,6 +48,7 @@ const TIMEOUT_MS_MAX: u64 = 1 << 40;
 const CLIENT_ID_MS: u64 = 5 * 60 * 1000;
 /// The maximum length of a stream id as text, plus a space.
 const ID_BYTES: u64 = 42;
+const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 
 /// The kind of a probe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -443,8 +445,11 @@ impl Session {
         }
         let is_late = blocked.next.is_none() && !blocked.has_seen && until.is_some_and(|until| until <= now);
         // No element is taken for a client that has left.
-        if is_late || self.input.is_ending && blocked.has_probed {
+        let has_left = self.input.is_ending && blocked.has_probed;
+        let interruption = context.waiters.interruption(self.conn_id).filter(|_| !blocked.is_uncertain);
+        if is_late || has_left || interruption.is_some() {
             return Err(match blocked.failing {
+                _ if interruption == Some(Interruption::Error) => Bytes::from_static(UNBLOCKED),
                 Some((_, why)) if blocked.is_uncertain || !blocked.has_waited => blocked.error(why),
                 _ if self.settings.version.flags() != 0 => Bytes::from_static(b"_\r\n"),
                 _ if op.group() == Group::Model => Bytes::from_static(b"$-1\r\n"),

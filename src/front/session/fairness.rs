@@ -96,13 +96,13 @@ impl Effect {
         let (sources, destination) = match op {
             _ if op.is_read() => return,
             Lmove | Blmove | Rpoplpush | Brpoplpush | Rename | Renamenx => (1, Some(1)),
-            Copy => (0, Some(1)),
+            Copy | Sort | Georadius | Georadiusbymember => (0, Some(1)),
             Eval | Evalsha => {
                 self.pushes = true;
                 (usize::MAX, None)
             }
             _ if is_pop || matches!(op, Del | Unlink) => (usize::MAX, None),
-            Xadd => (0, Some(0)),
+            Xadd | Geoadd | Geosearchstore => (0, Some(0)),
             _ if !matches!(op.group(), Group::List | Group::SortedSet) => return,
             _ if op.may_grow() => (0, Some(0)),
             _ => (1, None),

@@ -56,8 +56,10 @@ pub(crate) struct Current {
     pub upload: Option<Box<Upload>>,
     /// How many chunks an upload may have in flight. The next upload begins with the same number.
     pub window: u64,
-    /// The request to the other front ends that a `CLIENT LIST` or `KILL` waits for.
+    /// The request to the other front ends that a `CLIENT LIST`, `KILL` or `UNBLOCK` waits for.
     pub census: Option<u64>,
+    /// What a `CLIENT UNBLOCK` has asked of the other front ends.
+    pub unblocking: Option<std::sync::Arc<crate::shared::census::Unblocking>>,
 }
 
 /// The state of the connection's `WATCH` commands.
@@ -93,6 +95,13 @@ impl Default for InFlight {
 
 impl Default for Current {
     fn default() -> Current {
-        Current { span: None, blocked: None, upload: None, window: WINDOW_FIRST, census: None }
+        Current {
+            span: None,
+            blocked: None,
+            upload: None,
+            window: WINDOW_FIRST,
+            census: None,
+            unblocking: None,
+        }
     }
 }

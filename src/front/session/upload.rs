@@ -105,7 +105,7 @@ impl Layout {
             }
         }
         check_size(batch_bytes(encoded.iter().map(|arg| &**arg)))?;
-        write_frame(&mut layout.body, op as u8, flags, encoded.iter().map(|arg| &**arg));
+        write_frame(&mut layout.body, op, flags, encoded.iter().map(|arg| &**arg));
         Ok(layout)
     }
 
@@ -122,7 +122,7 @@ impl Layout {
             };
             let args: Vec<_> = mark_values(op, step.args()).map(encode).collect::<Result<_, _>>()?;
             check_size(out.len() + batch_bytes(args.iter().map(|arg| &**arg)))?;
-            write_frame(&mut out, step.opcode, step.flags, args.iter().map(|arg| &**arg));
+            write_frame(&mut out, step.code(), step.flags, args.iter().map(|arg| &**arg));
         }
         Ok(out)
     }

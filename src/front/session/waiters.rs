@@ -4,6 +4,7 @@
 //! command is first tried, so no change goes unnoticed. Blocked pops are woken one at a time, in order
 //! (`hub::Queues`).
 
+use crate::shared::census::Interruption;
 use crate::shared::hub::Hub;
 use quorate_core::base::{Instant, SortedMap, SortedSet};
 
@@ -16,6 +17,7 @@ struct Waiter {
     /// Whether the client is reported as blocked. That begins only once the store has found nothing for it,
     /// so any command that is sent after seeing the report is ordered after the blocked one.
     is_shown: bool,
+    interruption: Option<Interruption>,
 }
 
 #[derive(Default)]
@@ -55,6 +57,20 @@ impl Waiters {
             waiter.is_shown = true;
             hub.interests().blocked += 1;
         }
+    }
+
+    /// Tells a blocked client to stop waiting. Returns false if it is not blocked, or has been told before.
+    pub fn interrupt(&mut self, conn_id: u32, how: Interruption) -> bool {
+        let waiter = self.by_conn.get_mut(&conn_id).filter(|it| it.is_shown && it.interruption.is_none());
+        let Some(waiter) = waiter else { return false };
+        waiter.interruption = Some(how);
+        if self.parked.contains_key(&conn_id) {
+            self.park(conn_id, Instant(0));
+        }
+        true
+    }
+    pub fn interruption(&self, conn_id: u32) -> Option<Interruption> {
+        self.by_conn.get(&conn_id)?.interruption
     }
 
     pub fn remove(&mut self, (hub, shard): (&Hub, u8), conn_id: u32) {

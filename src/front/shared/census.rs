@@ -1,6 +1,7 @@
-//! [`Census`]: the connections of all shards, for `CLIENT LIST` and `CLIENT KILL`. A shard describes its own only after another has made a numbered *request*, so ordinary commands pay nothing for it.
+//! [`Census`]: the connections of all shards, for `CLIENT LIST`, `KILL` and `UNBLOCK`. A shard describes its own only after another has made a numbered *request*, so ordinary commands pay nothing for it.
 
 use quorate_core::base::{SharedCounter, SortedSet, lock};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 #[derive(Debug)]
@@ -11,6 +12,22 @@ pub(crate) struct Connection {
     pub line: String,
 }
 
+/// How `CLIENT UNBLOCK` ends a blocked command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Interruption {
+    Timeout,
+    Error,
+}
+
+/// A `CLIENT UNBLOCK`, which all shards get.
+#[derive(Debug)]
+pub(crate) struct Unblocking {
+    pub id: u64,
+    pub how: Interruption,
+    /// The shard that has the connection sets this if the connection was blocked.
+    pub was_blocked: AtomicBool,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Shard {
     /// The last request that the shard has answered.
@@ -18,6 +35,7 @@ pub(crate) struct Shard {
     pub connections: Arc<[Connection]>,
     /// The ids of the connections that the shard is to close.
     pub killed: SortedSet<u64>,
+    pub unblockings: Vec<Arc<Unblocking>>,
     /// Reloaded settings that the shard is to apply.
     pub options: Option<crate::options::Options>,
 }

@@ -62,8 +62,8 @@ pub(crate) struct Entry {
 impl Default for Latencies {
     fn default() -> Latencies {
         Latencies {
-            histograms: (0..=u8::MAX).map(|_| Default::default()).collect(),
-            micros: (0..=u8::MAX).map(|_| Default::default()).collect(),
+            histograms: (0..Op::TABLE_LEN).map(|_| Default::default()).collect(),
+            micros: (0..Op::TABLE_LEN).map(|_| Default::default()).collect(),
             slower_than_us: SLOWER_THAN_US.into(),
             entries_max: ENTRIES.into(),
             slow: Mutex::default(),

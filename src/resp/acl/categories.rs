@@ -3,8 +3,7 @@
 use crate::command::{Command, Flags, Group, Kind, Local, arity_allows};
 use crate::{Op, table};
 
-/// The categories, in Redis's order. Three have no commands here, and exist so that rules written for Redis
-/// are accepted.
+/// The categories, in Redis's order.
 pub const NAMES: [&str; 24] = [
     "keyspace",
     "read",
@@ -47,8 +46,8 @@ const CONTAINERS: [Subcommands; 16] = [
     (
         "client",
         "getname getredir help id info no-touch:3 order:3 readmode:-2 reply:3 setinfo:4 setname:3 staleness writemode:-2",
-        "kill:-3 list:-2 no-evict:3",
-        "caching pause tracking trackinginfo unblock unpause",
+        "kill:-3 list:-2 no-evict:3 unblock:-3",
+        "caching pause tracking trackinginfo unpause",
     ),
     (
         "cluster",
@@ -155,6 +154,7 @@ pub fn of(command: &Command, first: Option<&[u8]>) -> u32 {
         Some((row, first)) => lists(row.2, first) || has(Flags::ADMIN) && !lists(row.1, first),
         None => has(Flags::ADMIN) || command.kind == Kind::Local(Local::Role),
     };
+    let is_sort = matches!(command.kind, Kind::Data(Op::Sort | Op::SortRo));
     let is_dangerous = matches!(
         command.kind,
         Kind::Data(Op::Flushall | Op::Flushdb | Op::Keys | Op::Restore) | Kind::Local(Local::Info)
@@ -164,17 +164,20 @@ pub fn of(command: &Command, first: Option<&[u8]>) -> u32 {
         Kind::Local(Local::Command | Local::Wait | Local::Readonly | Local::Readwrite)
     );
     let applies: [bool; NAMES.len()] = [
-        is_data && matches!(group, Group::Generic | Group::Server) && command.kind != Kind::Data(Op::Memory),
+        is_data
+            && matches!(group, Group::Generic | Group::Server)
+            && command.kind != Kind::Data(Op::Memory)
+            && !is_sort,
         has(Flags::READONLY) && group != Group::Scripting,
         has(Flags::WRITE),
-        group == Group::Set,
-        group == Group::SortedSet,
-        group == Group::List,
+        group == Group::Set || is_sort,
+        group == Group::SortedSet || is_sort,
+        group == Group::List || is_sort,
         group == Group::Hash,
         group == Group::String,
-        false,
-        false,
-        false,
+        group == Group::Bitmap,
+        group == Group::HyperLogLog,
+        group == Group::Geo,
         group == Group::Stream,
         group == Group::Pubsub,
         group == Group::Json,
@@ -184,7 +187,7 @@ pub fn of(command: &Command, first: Option<&[u8]>) -> u32 {
         has(Flags::FAST),
         !has(Flags::FAST),
         has(Flags::BLOCKING),
-        is_dangerous || is_admin,
+        is_dangerous || is_admin || is_sort,
         is_of_connection || group == Group::Connection,
         group == Group::Transactions,
         group == Group::Scripting,

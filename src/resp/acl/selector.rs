@@ -273,7 +273,8 @@ impl Selector {
         refused.map_or(Ok(()), |object| Err(Denial::new(reason, object)))
     }
 
-    /// The first key of the command for which no pattern grants the access that the command needs.
+    /// The first key of the command for which no pattern grants the access that the command needs. A
+    /// `SORT` must be allowed to read all keys that its patterns can form.
     fn refused_key<'a>(
         &self,
         op: Op,
@@ -286,10 +287,11 @@ impl Selector {
         }
         let only_writes = op == Op::Set && !args.clone().skip(2).any(|arg| arg.eq_ignore_ascii_case(b"GET"));
         let (mut specifications, mut access) = (op.key_access().split(',').map(access_of), 0);
-        op.keys(args).find(|key| {
+        let refused = op.keys(args.clone()).find(|key| {
             access = if only_writes { WRITE } else { specifications.next().unwrap_or(access) };
             !self.allows_key(key, access, budget)
-        })
+        });
+        refused.or_else(|| op.pattern_prefixes(args).find(|prefix| !self.allows_prefix(prefix, READ, budget)))
     }
 }
 

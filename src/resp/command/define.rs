@@ -21,9 +21,10 @@ macro_rules! commands {
                 $l_summary:literal;)*
         }
     ) => {
-        /// A command that the store executes. The numbers are stored in logs, so never reuse one.
+        /// A command that the store executes. The numbers are stored in logs, so never reuse one. A number
+        /// above 255 is encoded in two bytes (`batch::Code`).
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
-        #[repr(u8)]
+        #[repr(u16)]
         pub enum Op { $($(#[doc = $summary] $op = $opcode,)*)* $($i_op = $i_opcode,)* }
 
         /// A command that the client's node answers itself, without the store.
@@ -33,16 +34,31 @@ macro_rules! commands {
         impl Op {
             /// Every opcode, in order of declaration.
             pub const ALL: &'static [Op] = &[$($(Op::$op,)*)* $(Op::$i_op,)*];
-            /// The command with this opcode, if there is one.
+            /// The length of a table that is indexed by `op as usize`.
+            pub const TABLE_LEN: usize = {
+                let (mut len, mut at) = (0, 0);
+                while at < Op::ALL.len() {
+                    if len <= Op::ALL[at] as usize {
+                        len = Op::ALL[at] as usize + 1;
+                    }
+                    at += 1;
+                }
+                len
+            };
+            /// The command that has this opcode to itself, if there is one.
             #[inline]
-            pub fn from_u8(number: u8) -> Option<Op> {
-                static OPS: [Option<Op>; 256] = {
-                    let mut ops = [None; 256];
+            pub fn from_u8(opcode: u8) -> Option<Op> {
+                Op::from_number(opcode.into())
+            }
+            #[inline]
+            pub(crate) fn from_number(number: usize) -> Option<Op> {
+                static OPS: [Option<Op>; Op::TABLE_LEN] = {
+                    let mut ops = [None; Op::TABLE_LEN];
                     $($(ops[$opcode] = Some(Op::$op);)*)*
                     $(ops[$i_opcode] = Some(Op::$i_op);)*
                     ops
                 };
-                OPS[usize::from(number)]
+                *OPS.get(number)?
             }
             /// The command's name, in capitals.
             pub fn name(self) -> &'static str {
@@ -69,8 +85,8 @@ macro_rules! commands {
             }
             #[inline]
             pub fn key_layout(self) -> KeyLayout {
-                static LAYOUTS: [KeyLayout; 256] = {
-                    let mut layouts = [keys::NONE; 256];
+                static LAYOUTS: [KeyLayout; Op::TABLE_LEN] = {
+                    let mut layouts = [keys::NONE; Op::TABLE_LEN];
                     $($(layouts[$opcode] = keys::$keys;)*)*
                     layouts
                 };

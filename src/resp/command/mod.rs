@@ -25,11 +25,12 @@ impl Op {
     /// The lowest feature level at which a replica executes the command.
     #[inline]
     pub fn level(self) -> u64 {
-        match self as u8 {
+        match self as u16 {
             ..=15 | 20..=33 | 40..=51 => level::V1,
             64..=82 => level::V2,
             34..=37 | 52..=61 | 89..=96 => level::V4,
             16..=19 | 38 | 39 | 62 | 63 | 97 | 105..=109 => level::V5,
+            256.. => level::V6,
             _ => level::V3,
         }
     }
@@ -103,6 +104,12 @@ pub enum Group {
     Set,
     /// Commands on sorted sets.
     SortedSet,
+    /// Commands on the bits of strings.
+    Bitmap,
+    /// Commands on strings that estimate a number of distinct elements.
+    HyperLogLog,
+    /// Commands on sorted sets of positions.
+    Geo,
     /// Commands on streams.
     Stream,
     /// Commands on channels.
@@ -130,6 +137,9 @@ impl Group {
             Group::List => "list",
             Group::Set => "set",
             Group::SortedSet => "sorted-set",
+            Group::Bitmap => "bitmap",
+            Group::HyperLogLog => "hyperloglog",
+            Group::Geo => "geo",
             Group::Stream => "stream",
             Group::Pubsub => "pubsub",
             Group::Scripting => "scripting",

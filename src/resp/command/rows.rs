@@ -11,7 +11,7 @@
 //!
 //! Opcodes are stored in logs, so never reuse one. `Op::level` gives the feature level of each. Opcode 237
 //! belongs to `coordination`, 240 to 243 to `system::catalog`, 244 to 249 to the audit trail, and 254 and 255
-//! to `transaction`.
+//! to `transaction`. The commands with numbers above 255 share opcode 234 (`batch::Code`).
 
 use super::define::{commands, lowercase};
 use super::keys::{self, KeyLayout};
@@ -67,6 +67,8 @@ commands! {
         Dump = 34 "DUMP" 2 [READONLY] ONE "RO access" "2.6.0" "Returns the value of a key in Redis's serialization format.";
         Restore = 35 "RESTORE" -4 [WRITE DENYOOM] ONE "OW update" "2.6.0" "Creates a key from the reply to DUMP.";
         Move = 36 "MOVE" 3 [WRITE FAST] ONE "RW access update" "1.0.0" "Moves a key to another database.";
+        Sort = 276 "SORT" -2 [WRITE DENYOOM] STORE_FROM_2 "RO access, OW update" "1.0.0" "Returns or stores the sorted elements of a list, set or sorted set.";
+        SortRo = 277 "SORT_RO" -2 [READONLY] ONE "RO access" "7.0.0" "Returns the sorted elements of a list, set or sorted set.";
     }
     data Server {
         Dbsize = 32 "DBSIZE" 1 [READONLY FAST] EVERY "" "1.0.0" "Returns the number of keys.";
@@ -202,6 +204,32 @@ commands! {
         Zdiff = 187 "ZDIFF" -3 [READONLY] COUNTED "RO access" "6.2.0" "Returns the difference of sorted sets.";
         Zdiffstore = 188 "ZDIFFSTORE" -4 [WRITE DENYOOM] STORED "OW update, RO access" "6.2.0" "Stores the difference of sorted sets.";
         Zscan = 189 "ZSCAN" -3 [READONLY] ONE "RO access" "2.8.0" "Iterates over the members of a sorted set.";
+    }
+    data Bitmap {
+        Setbit = 256 "SETBIT" 4 [WRITE DENYOOM] ONE "RW access update" "2.2.0" "Sets a bit of a string, and returns its old value.";
+        Getbit = 257 "GETBIT" 3 [READONLY FAST] ONE "RO access" "2.2.0" "Returns a bit of a string.";
+        Bitcount = 258 "BITCOUNT" -2 [READONLY] ONE "RO access" "2.6.0" "Counts the set bits of a string.";
+        Bitpos = 259 "BITPOS" -3 [READONLY] ONE "RO access" "2.8.7" "Returns the position of the first set or clear bit.";
+        Bitop = 260 "BITOP" -4 [WRITE DENYOOM] ALL_BUT_FIRST "OW update, RO access" "2.6.0" "Stores a bitwise combination of strings.";
+        Bitfield = 261 "BITFIELD" -2 [WRITE DENYOOM] ONE "RW access update" "3.2.0" "Reads, sets and increments integers within a string.";
+        BitfieldRo = 262 "BITFIELD_RO" -2 [READONLY FAST] ONE "RO access" "6.0.0" "Reads integers within a string.";
+    }
+    data HyperLogLog {
+        Pfadd = 263 "PFADD" -2 [WRITE DENYOOM FAST] ONE "RW insert" "2.8.9" "Adds elements to a HyperLogLog.";
+        Pfcount = 264 "PFCOUNT" -2 [READONLY] ALL "RO access" "2.8.9" "Estimates the number of distinct elements of HyperLogLogs.";
+        Pfmerge = 265 "PFMERGE" -2 [WRITE DENYOOM] ALL "RW access insert, RO access" "2.8.9" "Merges HyperLogLogs into the first.";
+    }
+    data Geo {
+        Geoadd = 266 "GEOADD" -5 [WRITE DENYOOM] ONE "RW update" "3.2.0" "Adds members with their positions to a sorted set.";
+        Geopos = 267 "GEOPOS" -2 [READONLY] ONE "RO access" "3.2.0" "Returns the positions of members.";
+        Geodist = 268 "GEODIST" -4 [READONLY] ONE "RO access" "3.2.0" "Returns the distance between two members.";
+        Geohash = 269 "GEOHASH" -2 [READONLY] ONE "RO access" "3.2.0" "Returns the positions of members as geohash strings.";
+        Geosearch = 270 "GEOSEARCH" -7 [READONLY] ONE "RO access" "6.2.0" "Returns the members within a circle or a box.";
+        Geosearchstore = 271 "GEOSEARCHSTORE" -8 [WRITE DENYOOM] TWO "OW update, RO access" "6.2.0" "Stores the members within a circle or a box.";
+        Georadius = 272 "GEORADIUS" -6 [WRITE DENYOOM] STORE_FROM_6 "RO access, OW update" "3.2.0" "Returns or stores the members near a position.";
+        GeoradiusRo = 273 "GEORADIUS_RO" -6 [READONLY] ONE "RO access" "3.2.10" "Returns the members near a position.";
+        Georadiusbymember = 274 "GEORADIUSBYMEMBER" -5 [WRITE DENYOOM] STORE_FROM_5 "RO access, OW update" "3.2.0" "Returns or stores the members near a member.";
+        GeoradiusbymemberRo = 275 "GEORADIUSBYMEMBER_RO" -5 [READONLY] ONE "RO access" "3.2.10" "Returns the members near a member.";
     }
     data Stream {
         Xadd = 190 "XADD" -5 [WRITE DENYOOM FAST] ONE "RW update" "5.0.0" "Appends an entry to a stream.";

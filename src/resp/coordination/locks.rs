@@ -44,7 +44,7 @@ pub fn of_command(command: Command<'_>, out: &mut Vec<u64>) {
 #[inline]
 pub fn of_first_argument(op: Op, key: &[u8]) -> Option<u64> {
     let is_plain = op.key_layout() == keys::ONE && op.group() != Group::Search && !op.is_internal();
-    (is_plain && op != Op::Once).then(|| of_key(key, !op.is_read()))
+    (is_plain && !matches!(op, Op::Once | Op::SortRo)).then(|| of_key(key, !op.is_read()))
 }
 
 fn decoded(bytes: &[u8]) -> impl Iterator<Item = u64> {
@@ -60,6 +60,7 @@ fn of_step(command: Command<'_>, out: &mut Vec<u64>) {
     match command.op {
         op if op.is_read() && command.flags & FLAG_UNLOCKED != 0 => {}
         Flushall | Flushdb | FtDropindex => out.push(WHOLE),
+        Sort | SortRo if command.has_patterns() => out.push(WHOLE),
         Eval | Evalsha | EvalRo | EvalshaRo => {
             declared(&command, out);
             out.push(UNDECLARED);

@@ -310,9 +310,9 @@ impl Status {
 }
 
 /// A batch of one frame.
-pub fn frame(opcode: u8, flags: u8, args: &[&[u8]]) -> Vec<u8> {
+pub fn frame(code: impl Into<crate::batch::Code>, flags: u8, args: &[&[u8]]) -> Vec<u8> {
     let mut out = Vec::with_capacity(8 + args.iter().map(|arg| 4 + arg.len()).sum::<usize>());
-    write_frame(&mut out, opcode, flags, args.iter().copied());
+    write_frame(&mut out, code, flags, args.iter().copied());
     out
 }
 

@@ -14,10 +14,12 @@
 #[cfg(feature = "canaries")]
 pub(crate) mod canary;
 pub(crate) mod execute;
+#[allow(clippy::cast_enum_truncation, reason = "no search command shares its opcode")]
 pub(crate) mod indexes;
 pub(crate) mod reply;
 pub(crate) mod resize;
 pub(crate) mod scripts;
+#[allow(clippy::cast_enum_truncation, reason = "no search command shares its opcode")]
 pub(crate) mod search;
 pub(crate) mod state;
 pub(crate) mod statistics;

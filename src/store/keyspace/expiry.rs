@@ -33,6 +33,7 @@ impl Keyspace {
         if op.key_layout() == keys::EVERY
             || op.group() == Group::Search
             || matches!(op, Op::EvalRo | Op::EvalshaRo)
+            || command.has_patterns()
         {
             return true;
         }

@@ -217,7 +217,9 @@ impl Keyspace {
         }
         let mut commands = Commands::of(batch, replies.is_some());
         let mut has_deferred = false;
+        self.state.entry.edits.end();
         while let Some(command) = self.next_command(&mut commands, true, replies.as_deref_mut()) {
+            self.state.entry.edits.note(command.op);
             if command.op == Op::Scope {
                 let next = self.next_command(&mut commands, true, replies.as_deref_mut());
                 acl::scope::run(
@@ -238,6 +240,7 @@ impl Keyspace {
             }
             collect::after_command(&mut self.state);
         }
+        self.state.entry.edits.end();
         commands.finish(&mut self.state.table);
         crdt::end_entry(&mut self.state);
         self.end_entry();

@@ -5,8 +5,9 @@
 //! `Fetch` returns. The chunks of a replaced value stay for `GRACE_MS`, or for `HOLD_MS` after a `Hold`, and
 //! an unfinished upload for `LEASE_MS`. `TRANSACTIONS` is feature level 2, and `GROUPS` is 3.
 
-use super::support::{OPTIONS, apply_batch, entry_after, store_at, tick};
+use super::support::{OPTIONS, apply_batch, entry_after, keyspace, store_at, tick};
 use super::transactions::{restore, snapshot};
+use crate::commands::types::blob::next_id;
 use crate::commands::types::upload::LEASE_MS;
 use crate::snapshot::inspect;
 use crate::{Replies, Store};
@@ -336,4 +337,35 @@ fn large_elements_move_with_their_pages_and_are_freed_with_them() {
     ask(&mut store, Op::Del, &[b"l", b"copy", b"h"]);
     (0..2).for_each(|_| wait(&mut store, GRACE_MS));
     assert_eq!(stored_bytes(&mut store), COUNTER_BYTES);
+}
+
+#[test]
+fn a_run_of_edits_copies_each_chunk_once_and_changes_no_version_that_a_reader_has() {
+    let [mut store, mut silent] = [(); 2].map(|()| store_at(level::V6));
+    let set = |bit: usize| encode(Op::Setbit, &[b"k", bit.to_string().as_bytes(), b"1"]);
+    let (get, copy) = (encode(Op::Get, &[b"k"]), encode(Op::Copy, &[b"k", b"twin"]));
+    let next_id = |store: &mut Store| next_id(&keyspace(store).state).unwrap();
+    // Each row has a batch, how many chunks it makes, and the first byte that each of its reads sees.
+    let (mut readers, mut last_id) = (Vec::new(), 0);
+    for (commands, made, seen) in [
+        (vec![set(8 * (2 * MIB - 1)), set(0), set(1), get.clone()], 3, vec![0xc0]),
+        (vec![set(2), set(3), get.clone(), set(4), copy, set(5), set(6)], 3, vec![0xf0]),
+        (vec![set(7), get, encode(Op::Get, &[b"twin"])], 1, vec![0xff, 0xf8]),
+    ] {
+        let (entry, mut replies) = (entry_after(&store, Stamp(1000), commands.concat()), Replies::default());
+        store.apply(&entry, Some(&mut replies));
+        silent.apply(&entry, None);
+        assert_eq!(store.digest(), silent.digest());
+        assert_eq!(next_id(&mut store) - std::mem::replace(&mut last_id, next_id(&mut silent)), made);
+        let ranges = std::iter::once(&0).chain(&replies.ends).zip(&replies.ends);
+        let all = ranges.map(|(start, end)| replies.bytes[*start as usize..*end as usize].to_vec());
+        readers.extend(all.filter(|reply| reply[0] == b'!').zip(seen));
+    }
+    assert_eq!(readers.len(), 4);
+    for (reply, first) in readers {
+        let mut expected = vec![0; 2 * MIB];
+        (expected[0], expected[2 * MIB - 1]) = (first, 0x80);
+        assert!(resolve(&mut store, &reply) == Some(expected), "{first:x}");
+    }
+    store.check();
 }

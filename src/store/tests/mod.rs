@@ -8,6 +8,7 @@ mod conversations;
 mod costs;
 mod eventual;
 mod eviction;
+mod families;
 pub(crate) mod fences;
 mod field_expiry;
 mod footprint;

@@ -89,7 +89,13 @@ impl Connection {
         }
         if let Some(sequence) = sequence {
             let (quota, client) = (u64::from(replicas.memory_mib_max) << 20, format!("{}-fuzz", START.0));
-            let name = [&[op as u8, 0][..], &sequence.to_le_bytes(), &quota.to_le_bytes(), client.as_bytes()];
+            let quorate_resp::batch::Code { opcode, extension } = op.into();
+            let name = [
+                &[opcode, extension << 1][..],
+                &sequence.to_le_bytes(),
+                &quota.to_le_bytes(),
+                client.as_bytes(),
+            ];
             args.insert(0, name.concat());
             op = Op::Once;
         }

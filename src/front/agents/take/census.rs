@@ -1,9 +1,9 @@
-//! What [`Take`] does for `CLIENT LIST`, `CLIENT KILL` and a reload of the settings. These reach all front
+//! What [`Take`] does for `CLIENT LIST`, `KILL`, `UNBLOCK` and a reload of the settings. These reach all front
 //! ends of a node as requests of the shared *census*.
 
 use super::Take;
 use crate::replies::plan::Plan;
-use crate::session::local::connections::describe;
+use crate::session::local::connections::{describe, interrupt};
 use quorate_core::base::lock;
 use quorate_runtime::io::Driver;
 
@@ -21,6 +21,7 @@ impl Take {
         let front_ends = self.context.front_ends.clone();
         let mut shard = lock(&front_ends.census().shards[usize::from(self.context.shard)]);
         shard.options.take().into_iter().for_each(|new| self.context.reload(new));
+        shard.unblockings.drain(..).for_each(|unblocking| interrupt(&mut self.context, &unblocking));
         for index in 0..self.connections.len() {
             let identity = self.context.directory[index].as_mut().filter(|it| shard.killed.contains(&it.id));
             if let Some((identity, conn)) =

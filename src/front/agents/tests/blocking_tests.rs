@@ -196,3 +196,34 @@ fn the_commands_behind_a_blocked_one_are_buffered_within_the_limit_and_all_run_l
             == POPPED.to_string() + &format!("$1993\r\n{}\r\n", "x".repeat(1993)).repeat(100)
     );
 }
+
+#[test]
+fn client_unblock_ends_a_wait_but_loses_no_element() {
+    let (mut front_end, fd) = front_end();
+    let other = front_end.connect();
+    front_end.say(fd, b"CLIENT ID\r\n");
+    let id = front_end.received(fd).trim_matches([':', '\r', '\n']).to_string();
+    let unblock = |front_end: &mut FrontEnd, how: &str| {
+        front_end.say(other, format!("CLIENT UNBLOCK {id} {how}\r\n").as_bytes());
+        front_end.run();
+        front_end.received(other)
+    };
+    assert_eq!(unblock(&mut front_end, ""), ":0\r\n");
+    for (how, reply) in [("", NIL), ("ERROR", "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n")] {
+        front_end.say(fd, b"BLPOP q 0\r\n");
+        answer(&mut front_end, &["BLPOP q 0"], NIL);
+        assert!(unblock(&mut front_end, "SOON").starts_with("-ERR CLIENT UNBLOCK reason"));
+        assert_eq!((unblock(&mut front_end, how), front_end.received(fd)), (":1\r\n".into(), reply.into()));
+        answer_leaving(&mut front_end);
+    }
+    front_end.say(fd, b"BLPOP q 0\r\n");
+    answer(&mut front_end, &["BLPOP q 0"], NIL);
+    wait(&mut front_end, 1000);
+    answer(&mut front_end, &["PEEK keys list q"], ":1\r\n");
+    assert_eq!(unblock(&mut front_end, "TIMEOUT"), ":1\r\n");
+    let name = fail(&mut front_end, Failure::Indeterminate);
+    wait(&mut front_end, 50);
+    assert_eq!(waiting_commands(&front_end), [("BLPOP q 0".into(), Some(name))]);
+    answer(&mut front_end, &["BLPOP q 0"], POPPED);
+    assert_eq!(front_end.received(fd), POPPED);
+}

@@ -1,6 +1,7 @@
 //! How long the replies of list, set and sorted-set commands can be. A few elements of a large collection must not count as all of it.
 
 use super::{Largest, SMALL_BYTES};
+use quorate_core::limits::REPLY_BYTES_MAX;
 use quorate_resp::Op;
 
 /// A bound on the framing around an element, including its score.
@@ -47,6 +48,24 @@ impl Largest {
             Zrangebyscore | Zrevrangebyscore | Zrangebylex | Zrevrangebylex => by_bounds(),
             Lrange | Zrange | Zrevrange => by_rank(),
             Sscan | Zscan => option("COUNT", 0).unwrap_or(0).max(SCANNED_MIN),
+            Sort | SortRo | Georadius | Georadiusbymember if op.keys(args.clone()).nth(1).is_some() => {
+                return SMALL_BYTES;
+            }
+            // Only an estimate: a pattern can name a value of any size.
+            Sort | SortRo => {
+                let patterns = args.clone().filter(|arg| arg.eq_ignore_ascii_case(b"GET")).count() as u64;
+                let key = args.clone().next().unwrap_or_default();
+                let count = option("LIMIT", 1).unwrap_or(u64::MAX);
+                let each = count.saturating_mul(self.string(key) + ELEMENT_BYTES).min(2 * self.record(key));
+                return each.saturating_mul(patterns.max(1)).min(REPLY_BYTES_MAX as u64) + ELEMENT_BYTES;
+            }
+            // A member comes with up to four numbers.
+            Geosearch | Georadius | GeoradiusRo | Georadiusbymember | GeoradiusbymemberRo => {
+                let key = args.clone().next().unwrap_or_default();
+                let count = option("COUNT", 0).unwrap_or(UNCOUNTED);
+                let members = count.saturating_mul(self.string(key) + 3 * ELEMENT_BYTES);
+                return members.min(4 * self.record(key)) + ELEMENT_BYTES;
+            }
             Smembers | Sunion | Sinter | Sdiff | Zunion | Zinter | Zdiff => u64::MAX,
             _ => return SMALL_BYTES,
         };

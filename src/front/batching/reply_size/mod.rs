@@ -230,6 +230,13 @@ impl Largest {
             FtSearch | FtAggregate | FtInfo | FtList | FtAliaslist | FtHybrid | FtCursor | FtExplain
             | FtProfile => super::search::reply_bytes(op, args, self.record, self.memory + self.growth),
             Randomkey => self.key + SMALL_BYTES + self.work(op, args),
+            Bitfield | BitfieldRo => SMALL_BYTES * args.clone().count() as u64 / 2 + self.work(op, args),
+            Setbit | Bitcount | Bitpos | Bitop | Pfadd | Pfcount | Pfmerge => {
+                SMALL_BYTES + self.work(op, args)
+            }
+            Sort | SortRo | Geosearch | Geosearchstore | Georadius | GeoradiusRo | Georadiusbymember
+            | GeoradiusbymemberRo => self.collection(op, args.clone()) + self.work(op, args),
+            Geopos | Geohash | Geodist => 3 * SMALL_BYTES * args.count() as u64,
             Append | Setrange | Copy | Rename | Renamenx | ModelCreate | ModelClose => {
                 SMALL_BYTES + self.work(op, args)
             }

@@ -7,6 +7,7 @@ use super::Largest;
 use crate::batching::gather::REPLIES_AIM;
 use quorate_core::limits::{BULK_BYTES_MAX, VALUE_BYTES_MAX};
 use quorate_resp::Op;
+use quorate_resp::command::Group;
 use quorate_resp::named::decimal;
 
 /// With this ratio, a full batch does about a quarter of the work that an entry may.
@@ -18,6 +19,15 @@ const UNKNOWN_WORK: u64 = 32 << 10;
 const APPEND_WORK: u64 = 16 << 10;
 /// The work of creating chunks at both ends of a value, and a reference to all chunks between them.
 const CHUNKS_WORK: u64 = 128 << 10;
+/// The work of copying the chunk in which a bit is set.
+const BIT_WORK: u64 = 16 << 10;
+/// The most work that is assumed for reading a string. The size of a large one is not known here, only that of
+/// its reference.
+const STRING_WORK_MAX: u64 = 128 << 10;
+/// The longest HyperLogLog whose registers must be searched for. A denser one costs less.
+const SPARSE_BYTES: u64 = 3000;
+/// The work of a search for positions, which looks at a small part of most sets.
+const SEARCH_WORK_MAX: u64 = 512 << 10;
 
 impl Largest {
     #[inline(never)]
@@ -29,6 +39,25 @@ impl Largest {
                 let offset = args.clone().nth(1).and_then(decimal).unwrap_or(0);
                 CHUNKS_WORK * offset.min(BULK_BYTES_MAX as u64) / BULK_BYTES_MAX as u64
             }
+            Op::Setbit => {
+                let offset = args.clone().nth(1).and_then(decimal).unwrap_or(0) / 8;
+                if offset < BULK_BYTES_MAX as u64 { 0 } else { BIT_WORK }
+            }
+            Op::Bitfield => self.string(key).min(BIT_WORK),
+            Op::BitfieldRo => 0,
+            Op::Bitcount | Op::Bitpos | Op::Bitop => {
+                op.keys(args).map(|key| (32 * self.string(key)).min(STRING_WORK_MAX)).sum()
+            }
+            Op::Pfadd => args.count() as u64 * self.string(key).min(SPARSE_BYTES) / 4,
+            Op::Pfcount => args.map(|key| self.string(key).min(SPARSE_BYTES)).sum(),
+            Op::Pfmerge => SPARSE_BYTES * (2 + args.count() as u64),
+            Op::Sort | Op::SortRo => {
+                let mut pairs = args.clone().zip(args.skip(1));
+                let keeps_order =
+                    pairs.any(|(name, by)| name.eq_ignore_ascii_case(b"BY") && !by.contains(&b'*'));
+                UNKNOWN_WORK + if keeps_order { 0 } else { 8 * self.stored_record(key) }
+            }
+            _ if op.group() == Group::Geo => self.stored_record(key).min(SEARCH_WORK_MAX),
             Op::Copy => self.stored_record(key),
             Op::Rename | Op::Renamenx => self.stored_record(key).min(VALUE_BYTES_MAX as u64),
             Op::ModelCreate | Op::ModelClose => CHUNKS_WORK,

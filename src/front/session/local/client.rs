@@ -78,6 +78,8 @@ pub(crate) fn answer(session: &mut Session, context: &mut SessionContext, args: 
         super::connections::list(session, context, args);
     } else if args.is(1, "KILL") {
         super::connections::kill(session, context, args);
+    } else if args.is(1, "UNBLOCK") {
+        super::connections::unblock(session, context, args);
     } else if args.is(1, "REPLY") {
         reply(session, context, args);
     } else if args.is(1, "READMODE") {

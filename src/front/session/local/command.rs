@@ -190,7 +190,8 @@ fn row(entry: Entry, out: &mut Writer) {
     let (layout, access) = entry.keyed_op().map_or((keys::NONE, ""), |op| (op.key_layout(), op.key_access()));
     let more = [(Flags::PUBSUB, "pubsub"), (Flags::NOSCRIPT, "noscript"), (Flags::BLOCKING, "blocking")];
     let flags = Flags::NAMES.iter().chain(&more).filter(|(flag, _)| entry.has(*flag));
-    let is_movable = matches!(layout, KeyLayout::Counted { .. } | KeyLayout::Streams);
+    let is_movable =
+        matches!(layout, KeyLayout::Counted { .. } | KeyLayout::Streams | KeyLayout::StoreOption { .. });
     let flags = flags.map(|(_, name)| *name).chain(is_movable.then_some("movablekeys"));
     out.set(flags.clone().count());
     flags.for_each(|name| out.simple(name));
@@ -231,19 +232,23 @@ fn key_spec(layout: KeyLayout, index: i64, is_last: bool, out: &mut Writer) {
         |last: i8, step: i8, limit| [("lastkey", last.into()), ("keystep", step.into()), ("limit", limit)];
     let Keys { first, last, step } = layout.fixed();
     let (begin, kind, find) = match layout {
-        KeyLayout::Streams => (None, "range", range(-1, 1, 2)),
+        KeyLayout::Streams => (Err(("STREAMS", 1)), "range", range(-1, 1, 2)),
+        KeyLayout::StoreOption { from } if is_last => (Err(("STORE", from)), "range", range(0, 1, 0)),
         KeyLayout::Counted { at, .. } if is_last => {
-            (Some(at.into()), "keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)])
+            (Ok(at.into()), "keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)])
         }
-        _ => (Some(i64::from(first) + index), "range", range(if is_last { last.min(0) } else { 0 }, step, 0)),
+        _ => (Ok(i64::from(first) + index), "range", range(if is_last { last.min(0) } else { 0 }, step, 0)),
     };
-    if let Some(position) = begin {
-        header(out, "begin_search", "index", 1);
-        numbers(out, &[("index", position)]);
-    } else {
-        header(out, "begin_search", "keyword", 2);
-        ["keyword", "STREAMS"].iter().for_each(|word| out.bulk(word.as_bytes()));
-        numbers(out, &[("startfrom", 1)]);
+    match begin {
+        Ok(position) => {
+            header(out, "begin_search", "index", 1);
+            numbers(out, &[("index", position)]);
+        }
+        Err((keyword, from)) => {
+            header(out, "begin_search", "keyword", 2);
+            ["keyword", keyword].iter().for_each(|word| out.bulk(word.as_bytes()));
+            numbers(out, &[("startfrom", from.into())]);
+        }
     }
     header(out, "find_keys", kind, 3);
     numbers(out, &find);

@@ -1,12 +1,13 @@
-//! `CLIENT LIST` and `CLIENT KILL`, over all shards of the node. A command first asks the other shards to
+//! `CLIENT LIST`, `KILL` and `UNBLOCK`, over all shards of the node. A command first asks the other shards to
 //! publish their connections in the shared *census*, and waits until they have.
 
-use super::{client, integer};
+use super::{NOT_AN_INTEGER, client, integer};
 use crate::arguments::Args;
 use crate::session::{Session, SessionContext};
-use crate::shared::census::Connection;
+use crate::shared::census::{Connection, Interruption, Unblocking};
 use quorate_core::base::{SortedSet, lock};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 const SYNTAX: &str = "ERR syntax error";
 
@@ -31,8 +32,18 @@ fn request(context: &SessionContext) -> u64 {
 
 /// Whether a `CLIENT` command has what it needs from the other shards. It asks them at the first call.
 pub(crate) fn is_ready(session: &mut Session, context: &SessionContext, args: Args) -> bool {
-    if context.front_ends.count() == 1 || !args.is(1, "LIST") && !args.is(1, "KILL") {
+    let unblocks = args.is(1, "UNBLOCK") && session.transaction.is_none();
+    if context.front_ends.count() == 1 || !(args.is(1, "LIST") || args.is(1, "KILL") || unblocks) {
         return true;
+    }
+    if unblocks && session.current.unblocking.is_none() {
+        let Ok(unblocking) = parse_unblocking(args).map(Arc::new) else { return true };
+        for (_, shard) in
+            (0..).zip(&context.front_ends.census().shards).filter(|(at, _)| *at != context.shard)
+        {
+            lock(shard).unblockings.push(unblocking.clone());
+        }
+        session.current.unblocking = Some(unblocking);
     }
     session.current.census.get_or_insert_with(|| request(context));
     // Do not wait during a shutdown, because other shards may have stopped answering.
@@ -171,5 +182,38 @@ pub(super) fn kill(session: &mut Session, context: &mut SessionContext, args: Ar
         (true, 0) => session.error(context, "ERR No such client"),
         (true, _) => session.reply(context, |out| out.ok()),
         (false, count) => session.reply(context, |out| out.integer(count)),
+    }
+}
+
+fn parse_unblocking(args: Args) -> Result<Unblocking, &'static str> {
+    let how = match args.len() {
+        3 => Interruption::Timeout,
+        4 if args.is(3, "TIMEOUT") => Interruption::Timeout,
+        4 if args.is(3, "ERROR") => Interruption::Error,
+        4 => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
+        _ => return Err(SYNTAX),
+    };
+    Ok(Unblocking { id: integer(args.at(2)).ok_or(NOT_AN_INTEGER)? as u64, how, was_blocked: false.into() })
+}
+
+/// Ends the blocked command of the connection, if this shard has it.
+pub(crate) fn interrupt(context: &mut SessionContext, unblocking: &Unblocking) {
+    let found = context.directory.iter().position(|it| it.as_ref().is_some_and(|it| it.id == unblocking.id));
+    if found.is_some_and(|conn_id| context.waiters.interrupt(conn_id as u32, unblocking.how)) {
+        // The lock on the shard's answer orders this before the asking shard's read.
+        unblocking.was_blocked.store(true, Relaxed);
+    }
+}
+
+/// CLIENT UNBLOCK id [TIMEOUT | ERROR]. The other shards have already carried it out.
+pub(super) fn unblock(session: &mut Session, context: &mut SessionContext, args: Args) {
+    let elsewhere = session.current.unblocking.take().is_some_and(|it| it.was_blocked.load(Relaxed));
+    match parse_unblocking(args) {
+        Ok(unblocking) => {
+            interrupt(context, &unblocking);
+            session
+                .reply(context, |out| out.integer((elsewhere || unblocking.was_blocked.into_inner()).into()));
+        }
+        Err(error) => session.error(context, error),
     }
 }

@@ -53,6 +53,7 @@ const HELPS: [(&str, &[Line]); 10] = [
             ),
             ("SETNAME <name>", "Set the name of this connection."),
             ("STALENESS", "Return how stale the last read of this connection was at most, in milliseconds."),
+            ("UNBLOCK <id> [TIMEOUT|ERROR]", "End the blocking command of a connection of this node."),
             (
                 "WRITEMODE [IMMEDIATE|DEFERRED]",
                 "Set or return whether writes are queued while this node has no quorum.",

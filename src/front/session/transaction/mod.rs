@@ -22,7 +22,7 @@ use crate::batching::reply_size::{self, Largest, batch_bytes};
 use quorate_core::base::SharedCounter;
 use quorate_core::limits::{ARGUMENTS_MAX, BATCH_BYTES_MAX, REPLY_BYTES_MAX};
 use quorate_resp::Op;
-use quorate_resp::batch::{Frames, write_frame_part};
+use quorate_resp::batch::{Code, Frames, write_frame_part};
 use quorate_resp::command::{Command, Group, Kind, Local};
 use quorate_resp::named::Name;
 use quorate_resp::transaction::{EXEC_OVERHEAD, LITERAL, TIME, Ticket};
@@ -206,7 +206,7 @@ impl Session {
                 if let Some(Transaction::Open(queue)) = &mut self.transaction {
                     queue.publishes = true;
                 }
-                self.push(context, op as u8, args.from(1))
+                self.push(context, op, args.from(1))
             }
             Kind::Data(op) => {
                 let (size, group) = ((batch_bytes(args.from(1)), args.len()), &context.groups[handle]);
@@ -217,7 +217,7 @@ impl Session {
                 if context.groups.is_full_by(handle, group.largest.growth(op, size, args.from(1))) {
                     Err(context.refuse_as_full())
                 } else {
-                    self.push(context, op as u8, args.from(1))
+                    self.push(context, op, args.from(1))
                 }
             }
             Kind::Local(Local::Time) => self.push(context, TIME, std::iter::empty()),
@@ -242,7 +242,7 @@ impl Session {
     fn rehearse(&mut self, context: &mut SessionContext, what: Local, args: Args) -> Result<Vec<u8>, String> {
         // These change the connection, its messages or the settings. Only the store knows whether the transaction runs, so they could not be part of it.
         let sets_client =
-            ["SETNAME", "SETINFO", "REPLY", "ORDER", "KILL"].iter().any(|name| args.is(1, name))
+            ["SETNAME", "SETINFO", "REPLY", "ORDER", "KILL", "UNBLOCK"].iter().any(|name| args.is(1, name))
                 || (args.is(1, "READMODE") || args.is(1, "WRITEMODE")) && 2 < args.len();
         let configures = what == Local::Config && args.is(1, "SET");
         let subscribes = pubsub::change_of(what).is_some();
@@ -267,10 +267,10 @@ impl Session {
     fn push<'a>(
         &mut self,
         context: &mut SessionContext,
-        opcode: u8,
+        code: impl Into<Code>,
         args: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Result<(), String> {
-        let flags = self.flags();
+        let (code, flags): (Code, u8) = (code.into(), self.flags());
         let Some(Transaction::Open(queue)) = &mut self.transaction else { return Ok(()) };
         let bytes = batch_bytes(args.clone()) - queue.partial;
         let limit = context.options.limits.command_bytes_max;
@@ -287,9 +287,9 @@ impl Session {
         }
         // A literal reply is copied whole, because running the local command again could give a different
         // one.
-        let copied = if opcode == LITERAL { bytes } else { bytes.min(COPIED_BYTES_MAX) };
+        let copied = if code.opcode == LITERAL { bytes } else { bytes.min(COPIED_BYTES_MAX) };
         let part = queue.partial..queue.partial + copied;
-        write_frame_part(&mut queue.steps, (opcode, flags), args, part.clone());
+        write_frame_part(&mut queue.steps, (code, flags), args, part.clone());
         queue.total.add(copied as u64);
         queue.partial = if copied < bytes { part.end } else { 0 };
         queue.count += usize::from(copied == bytes);

@@ -145,12 +145,7 @@ pub(crate) fn note_write(state: &mut State, command: &Command<'_>) -> Result<(),
         });
     }
     let mut frame = Vec::new();
-    write_frame(
-        &mut frame,
-        command.op as u8,
-        command.flags & FLAGS_CONNECTION,
-        args.iter().map(|arg| &**arg),
-    );
+    write_frame(&mut frame, command.op, command.flags & FLAGS_CONNECTION, args.iter().map(|arg| &**arg));
     write_frame(writes, Verb::Run as u8, 0, [&seed.to_le_bytes()[..], &frame].into_iter());
     Ok(())
 }

@@ -198,11 +198,16 @@ impl<'a> Forecast<'_, 'a> {
                 let is_float = matches!(op, Incrbyfloat | Hincrbyfloat);
                 // The sum of two ordinary numbers is short.
                 let unused = if is_float && work == 0 { FLOAT_BYTES_MAX as u64 } else { 0 };
-                let edits = matches!(op, Append | Setrange);
+                let edits = matches!(op, Append | Setrange | Setbit | Bitfield);
                 let extends = edits
                     || matches!(
                         op.group(),
-                        Group::Hash | Group::List | Group::Set | Group::SortedSet | Group::Stream
+                        Group::Hash
+                            | Group::List
+                            | Group::Set
+                            | Group::SortedSet
+                            | Group::Geo
+                            | Group::Stream
                     );
                 let weight = command.growth() - unused + if extends { first.weight } else { 0 };
                 self.key(key).include(weight, edits || args.any(is_slow));

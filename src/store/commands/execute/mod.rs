@@ -119,6 +119,8 @@ fn needs_general_path(state: &State) -> bool {
         // The table itself records changes for a savepoint, and a tentative step of a transaction never takes
         // the fast path.
         atomic: _,
+        // The loop over the batch keeps this up to date.
+        edits: _,
     } = entry;
     access.scope.is_some()
         || access.author.is_some()
@@ -360,6 +362,7 @@ fn run_rare(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> 
             keys::flush(state, (op == Op::Flushdb).then_some(database), args, reply)
         }
         Op::Move => keys::move_key(state, args, reply),
+        Op::Sort | Op::SortRo => super::types::sort::run(state, (op, database), args, reply),
         Op::Memory => keys::memory(state, args, reply),
         Op::Dump => dump::dump(state, args, reply),
         Op::Restore => dump::restore(state, args, reply, dispatch),
@@ -389,6 +392,9 @@ fn run_group(state: &mut State, (op, database): (Op, u8), args: Args<'_>, reply:
         Group::List => super::types::lists::run(state, op, args, reply),
         Group::Set => super::types::sets::run(state, op, args, reply),
         Group::SortedSet => super::types::sorted_sets::run(state, op, args, reply),
+        Group::Bitmap => super::types::bitmaps::run(state, op, args, reply),
+        Group::HyperLogLog => super::types::hyperloglog::run(state, op, args, reply),
+        Group::Geo => super::types::sorted_sets::geo::run(state, op, args, reply),
         Group::Transactions => Err(CommandError::Syntax),
         Group::Stream => super::types::streams::run(state, op, args, reply),
         Group::Pubsub => super::system::channels::publish(state, op, args, reply),

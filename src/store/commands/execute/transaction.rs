@@ -255,7 +255,8 @@ fn grows_with_data(op: Op) -> bool {
             | Xautoclaim
             | ModelCreate
             | ModelPush
-    ) || stores_result(op)
+    ) || matches!(op, Setbit | Bitfield | Bitop | Geosearchstore | Georadius | Georadiusbymember | Sort)
+        || stores_result(op)
         || Cost::of(op) == Cost::Metered
 }
 

@@ -307,9 +307,7 @@ impl Host<'_> {
         if op.key_layout() == keys::EVERY {
             return Err("CROSSSLOT This command spans several groups; send it outside the script".into());
         }
-        let is_foreign =
-            |key: &&[u8]| routing.is_fenced(key) || share.as_ref().is_some_and(|share| !share.contains(key));
-        op.keys(args).find(is_foreign).map(database::name).map_or(Ok(()), |key| {
+        op.keys(args).find(|key| !self.state.owns(key)).map(database::name).map_or(Ok(()), |key| {
             Err(format!(
                 "CROSSSLOT Script attempted to access the key '{}' of another group; pass that key in KEYS too, or give all its \
                  keys the same prefix and {{hash tag}}",

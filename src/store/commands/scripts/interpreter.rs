@@ -12,7 +12,7 @@
 use super::budget::{self, Budget, MEMORY_BYTES_MAX, STEPS_MAX, out_of_memory};
 use super::calls::Host;
 use super::convert::{encode, unreadable};
-use super::libraries;
+use super::libraries::Globals;
 use super::natives::{self, CHUNK_NAME};
 use super::source::{Source, compile_error};
 use crate::commands::reply::Reply;
@@ -63,16 +63,15 @@ pub(super) struct Bytecode {
     pub bytes: Vec<u8>,
     /// The steps that compiling has cost. Every run pays them, because another replica may have to compile.
     pub steps: u64,
-    /// Whether the script needs the optional libraries `bit`, `cmsgpack` and `struct`.
-    pub has_libraries: bool,
+    pub globals: Globals,
 }
 
 impl Bytecode {
-    pub fn of(budget: &Budget, source: &Source) -> Result<Bytecode, CommandError> {
+    pub fn of(budget: &Budget, source: &Source, level: u64) -> Result<Bytecode, CommandError> {
         let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).expect("a Lua state without libraries");
         lua.gc_stop();
         let bytes = compile(&lua, budget, &source.text)?.dump(false);
-        Ok(Bytecode { bytes, steps: budget.steps(), has_libraries: libraries::are_named(&source.text) })
+        Ok(Bytecode { bytes, steps: budget.steps(), globals: Globals::of(&source.text, level) })
     }
 }
 
@@ -109,20 +108,20 @@ impl Interpreter {
     ) -> Result<Interpreter, CommandError> {
         let lua = new_state();
         let chunk = compile(&lua, budget, &source.text)?;
-        let has_libraries = budget.is_metered() && libraries::are_named(&source.text);
-        Ok(Interpreter::with_sandbox(state, budget, (lua, Some(chunk)), has_libraries))
+        let globals = Globals::of(&source.text, state.level);
+        Ok(Interpreter::with_sandbox(state, budget, (lua, Some(chunk)), globals))
     }
 
     /// An interpreter that can `load` a script.
-    pub fn blank(state: &mut State, budget: &Budget, has_libraries: bool) -> Interpreter {
-        Interpreter::with_sandbox(state, budget, (new_state(), None), has_libraries)
+    pub fn blank(state: &mut State, budget: &Budget, globals: Globals) -> Interpreter {
+        Interpreter::with_sandbox(state, budget, (new_state(), None), globals)
     }
 
     fn with_sandbox(
         state: &mut State,
         budget: &Budget,
         (lua, chunk): (Lua, Option<Function>),
-        has_libraries: bool,
+        globals: Globals,
     ) -> Interpreter {
         let sandbox = lua
             .load(&state.local.sandbox.get_or_insert_with(compile_sandbox)[..])
@@ -130,9 +129,7 @@ impl Interpreter {
         let sandbox = sandbox.into_function().expect("the sandbox loads");
         let natives = natives::all(&lua).expect("there is no memory limit yet");
         let main = sandbox.call(natives.clone()).expect("the sandbox runs");
-        if has_libraries {
-            libraries::add(&lua).expect("there is no memory limit yet");
-        }
+        globals.add(&lua).expect("there is no memory limit yet");
         let restore_point = budget.is_metered().then(|| {
             // Create these globals now, because a run that adds them could resize the table, which cannot be
             // undone.

@@ -3,14 +3,42 @@
 use super::natives::{NATIVE_STEPS, catchable, native};
 use super::{msgpack, structs};
 use mlua::{Lua, LuaString, Table};
+use quorate_core::base::level;
 
-/// Whether the script's text mentions one of the libraries. Only such a script gets them, so that other
-/// scripts start no slower.
-pub(super) fn are_named(script: &[u8]) -> bool {
-    ["bit", "cmsgpack", "struct"].iter().any(|name| memchr::memmem::find(script, name.as_bytes()).is_some())
+/// The optional globals of a script. It gets only those that its text mentions, so that other scripts start no
+/// slower.
+#[derive(Clone, Copy)]
+pub(super) struct Globals {
+    has_libraries: bool,
+    /// Whether `server` is another name of `redis`, as in Valkey.
+    has_server: bool,
 }
 
-pub(super) fn add(lua: &Lua) -> mlua::Result<()> {
+impl Globals {
+    /// The number of values of `index`.
+    pub const COUNT: usize = 4;
+
+    pub fn of(script: &[u8], level: u64) -> Globals {
+        let names = |name: &str| memchr::memmem::find(script, name.as_bytes()).is_some();
+        Globals {
+            has_libraries: level::V4 <= level && ["bit", "cmsgpack", "struct"].into_iter().any(names),
+            has_server: level::V6 <= level && names("server"),
+        }
+    }
+
+    pub fn index(self) -> usize {
+        usize::from(self.has_libraries) | usize::from(self.has_server) << 1
+    }
+
+    pub fn add(self, lua: &Lua) -> mlua::Result<()> {
+        if self.has_server {
+            lua.globals().raw_set("server", lua.globals().raw_get::<Table>("redis")?)?;
+        }
+        if self.has_libraries { add_libraries(lua) } else { Ok(()) }
+    }
+}
+
+fn add_libraries(lua: &Lua) -> mlua::Result<()> {
     let natives = (
         native(lua, |lua, budget, (name, x, y): (LuaString, f64, f64)| {
             budget.charge(lua, NATIVE_STEPS).map(|()| bitwise(&name.as_bytes(), x, y))

@@ -9,6 +9,7 @@
 
 use super::budget::Budget;
 use super::interpreter::{Bytecode, Interpreter};
+use super::libraries::Globals;
 use super::source::Source;
 use crate::commands::state::State;
 use crate::error::CommandError;
@@ -37,8 +38,8 @@ struct Pool {
     /// The interpreters that have a script, with their sizes. The most recently used is the last.
     dedicated: Vec<(Rc<Script>, Box<Interpreter>, usize)>,
     dedicated_bytes: usize,
-    /// One without the optional libraries, and one with them.
-    blank: [Option<Box<Interpreter>>; 2],
+    /// One for each choice of the optional globals.
+    blank: [Option<Box<Interpreter>>; Globals::COUNT],
     /// Counts the runs in blank interpreters, modulo `RUNS_PER_REPLACEMENT`.
     blank_runs: u32,
 }
@@ -99,17 +100,17 @@ impl Lease {
         let (code, is_new) = match script.bytecode.get() {
             Some(code) => (code, false),
             None => {
-                let code = Bytecode::of(budget, &script.source)?;
+                let code = Bytecode::of(budget, &script.source, script.level)?;
                 (script.bytecode.get_or_init(|| code), true)
             }
         };
         // A script gets no interpreter of its own on its first run, because one whose text has data in it
         // never runs again.
         let (blank, keeps_script) = POOL.with_borrow_mut(|pool| {
-            (pool.blank[usize::from(code.has_libraries)].take(), !is_new && pool.should_dedicate())
+            (pool.blank[code.globals.index()].take(), !is_new && pool.should_dedicate())
         });
         let mut interpreter =
-            blank.unwrap_or_else(|| Box::new(Interpreter::blank(state, budget, code.has_libraries)));
+            blank.unwrap_or_else(|| Box::new(Interpreter::blank(state, budget, code.globals)));
         // A failure must cost the same on a replica that has just compiled the script, and on one that has not.
         interpreter.load(code, keeps_script).inspect_err(|_| budget.raise_to(code.steps))?;
         Ok(Lease { interpreter, script, keeps_script })
@@ -122,7 +123,7 @@ impl Lease {
             return;
         }
         POOL.with_borrow_mut(|pool| match script.bytecode.get().filter(|_| !keeps_script) {
-            Some(code) => pool.blank[usize::from(code.has_libraries)] = Some(interpreter),
+            Some(code) => pool.blank[code.globals.index()] = Some(interpreter),
             None => pool.add_dedicated(script, interpreter),
         });
     }

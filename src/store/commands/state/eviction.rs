@@ -54,7 +54,7 @@ fn extended_key<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
     use Op::*;
     let replaces = match command.op {
         Set | Setex | Psetex | Setnx | Getset | Mset | Msetnx | Restore | Copy | Rename | Renamenx => true,
-        Zrangestore | JsonMset => true,
+        Zrangestore | JsonMset | Bitop | Geosearchstore | Georadius | Georadiusbymember | Sort => true,
         // The growth of `SETRANGE` already includes the offset.
         Setrange => true,
         JsonSet => matches!(command.args().nth(1), Some(b"$" | b".")),

@@ -3,6 +3,7 @@
 //! - `access` and `quota` describe the running command's user.
 //! - `memory` and `eviction` decide whether a write fits. `atomic`, `scripts` and `replay` hold the state of
 //!   the running transaction or script.
+//! - `edits` tracks the chunks that the entry may change in place.
 //! - `crdt`, `model` and `resize` hold what later layers keep between entries.
 //!
 //! A *hidden* record is one that clients do not see. *Logical* bytes are the accounted size of records, which
@@ -12,6 +13,7 @@ pub(crate) mod access;
 pub(crate) mod atomic;
 pub(crate) mod builder;
 pub(crate) mod crdt;
+pub(crate) mod edits;
 pub(crate) mod eviction;
 pub(crate) mod memory;
 pub(crate) mod model;
@@ -97,6 +99,7 @@ pub(crate) struct EntryContext {
     /// How commands behave within a transaction across partitions.
     pub mode: Mode,
     pub atomic: atomic::Atomic,
+    pub edits: edits::Edits,
     /// The locks of other transactions, while commands with undeclared keys run beside them.
     pub held_locks: Vec<Locks>,
 }
@@ -139,6 +142,7 @@ impl Default for EntryContext {
             access: Default::default(),
             mode: Mode::Whole,
             atomic: Default::default(),
+            edits: Default::default(),
             held_locks: Vec::new(),
         }
     }
@@ -261,6 +265,10 @@ impl State {
                 )
                 .is_some()
     }
+    /// Refuses a command that has found out by itself that it adds `growth` logical bytes, if they do not fit.
+    pub fn admit_growth(&self, growth: u64) -> Result<(), CommandError> {
+        if self.entry.memory_max != 0 && self.is_full_by(growth) { Err(self.out_of_memory()) } else { Ok(()) }
+    }
     /// The error of a command that `find_limit` has refused. While the nodes are out of memory, no quota would let it run.
     #[cold]
     pub fn out_of_memory(&self) -> CommandError {
@@ -292,6 +300,10 @@ impl State {
             return Some(limit);
         }
         self.entry.access.scope.as_ref()?.memory.as_ref()?.find_limit(self, refuses)
+    }
+    /// Whether the key belongs to this group.
+    pub fn owns(&self, key: &[u8]) -> bool {
+        !self.routing.is_fenced(key) && self.share.as_ref().is_none_or(|share| share.contains(key))
     }
     /// Whether the group's class has other partitions.
     #[inline]
@@ -391,6 +403,12 @@ impl State {
     pub fn remove(&mut self, key: &[u8]) -> bool {
         let (place, found) = self.settle_unread(key);
         found.is_some() && self.table.remove(place, key)
+    }
+    /// Deletes the destination of a command whose result is empty.
+    pub fn remove_and_notify(&mut self, key: &[u8]) {
+        if self.remove(key) {
+            self.notify(Class::Generic, "del", key);
+        }
     }
     /// Stores a string under `key`, replacing a value of any type.
     pub fn put_string(&mut self, place: Place, key: &[u8], value: &[u8], deadline: Stamp) {

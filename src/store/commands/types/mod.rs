@@ -3,6 +3,7 @@
 //! All types share `expiry`, `scan`, `upload` (commands that do not fit a log entry), `carry` (a value on its way to another group)
 //! and `prefetch`.
 
+pub(crate) mod bitmaps;
 pub(crate) mod blob;
 pub(crate) mod carry;
 pub(crate) mod collection;
@@ -10,12 +11,14 @@ pub mod crdt;
 pub(crate) mod expiry;
 pub(crate) mod floats;
 pub(crate) mod hashes;
+pub(crate) mod hyperloglog;
 pub(crate) mod json;
 pub(crate) mod lists;
 pub(crate) mod model;
 pub(crate) mod prefetch;
 pub(crate) mod scan;
 pub(crate) mod sets;
+pub(crate) mod sort;
 pub(crate) mod sorted_sets;
 pub(crate) mod streams;
 pub(crate) mod strings;

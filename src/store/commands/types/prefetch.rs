@@ -59,8 +59,9 @@ fn ignores_values(command: &Command<'_>) -> bool {
 fn reads_only_its_keys(op: Op) -> bool {
     use Group::*;
     let is_data =
-        matches!(op.group(), String | Generic | Hash | List | Set | SortedSet | Stream | Json | Pubsub);
-    is_data && !op.is_internal() && op != Op::Restore || op == Op::Scope
+        matches!(op.group(), String | Generic | Hash | List | Set | SortedSet | Stream | Json | Pubsub)
+            || matches!(op.group(), Bitmap | HyperLogLog | Geo);
+    is_data && !op.is_internal() && !matches!(op, Op::Restore | Op::Sort | Op::SortRo) || op == Op::Scope
 }
 
 /// Whether the record refers to pages or chunks.
@@ -192,6 +193,12 @@ impl<'t> Plan<'t> {
             Op::Dump | Op::Set | Op::Eval | Op::Evalsha | Op::EvalRo | Op::EvalshaRo => {
                 self.add_chunks(large.parts())
             }
+            op if op.group() == Group::Bitmap => {
+                let args = command.without_first_argument().args();
+                super::bitmaps::forecast(op, large.len(), args, |bytes| {
+                    self.add_chunks(large.covering(bytes).map(|(_, part, _)| part))
+                })
+            }
             _ => {}
         }
     }
@@ -245,6 +252,15 @@ impl<'t> Plan<'t> {
             ) if index == 0 => {}
             (_, Sunionstore | Sinterstore | Sdiffstore | Zunionstore | Zinterstore | Zdiffstore) => {
                 self.add_all(reader)
+            }
+            (_, Sort | SortRo | Georadius | Georadiusbymember) if index == 1 => {}
+            (_, Geosearchstore) if index == 0 => {}
+            (CollectionType::SortedSet, Sort | SortRo) => {
+                self.add_ranks(reader.tree(sorted_sets::SCORES), 0..first.len());
+            }
+            (_, Sort | SortRo) => self.add_all(reader),
+            (CollectionType::SortedSet, _) if op.group() == Group::Geo => {
+                sorted_sets::geo::prefetch(self, op, reader, rest)
             }
             (CollectionType::List, _) => self.add_list(op, first, rest),
             (CollectionType::Set, Smembers) | (CollectionType::Hash, Hgetall | Hkeys | Hvals) => {

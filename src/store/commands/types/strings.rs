@@ -247,9 +247,11 @@ pub(crate) fn getrange(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>)
 }
 
 fn range(len: usize, start: i64, end: i64) -> Range<usize> {
-    if start < 0 && end < 0 && end < start {
-        return 0..0;
-    }
+    if start < 0 && end < start { 0..0 } else { clamp(len, start, end) }
+}
+
+/// The positions from `start` to `end`, both included, below `len`. An end before the first position stands for the first.
+pub(super) fn clamp(len: usize, start: i64, end: i64) -> Range<usize> {
     let len = len as i64;
     let from_start = |place: i64| if place < 0 { place.saturating_add(len).max(0) } else { place };
     let (start, end) = (from_start(start), from_start(end).min(len - 1));
@@ -268,7 +270,7 @@ pub(crate) fn setrange(state: &mut State, mut args: Args<'_>, reply: &mut Reply<
 }
 
 /// Writes `patch` into a string at `offset`, or else at its end. Returns the new length.
-fn overwrite(
+pub(super) fn overwrite(
     state: &mut State,
     key: &[u8],
     offset: Option<usize>,
@@ -305,6 +307,11 @@ fn overwrite(
         });
         state.measure(2 * crate::table::work::of_bytes(start.saturating_sub(len)));
         return Ok(len.max(end));
+    }
+    if matches!((old, new), (Value::Large(_), Value::Inline(_))) && end <= len && level::V6 <= level {
+        state.measure(work::VISIT * (len / CHUNK_BYTES) as u64);
+        blob::patch(state, (place, key), start, patch);
+        return Ok(len);
     }
     let stored = stored.unwrap_or_default().to_vec();
     let (old, mut value) = (Value::of(&stored, level), Builder::default());

@@ -6,6 +6,7 @@ use crate::table::chunks::chunk;
 use quorate_core::base::level;
 use quorate_resp::blob::CHUNK_BYTES;
 use quorate_resp::blob::{Part, Reference};
+use std::borrow::Cow;
 
 /// A stored value or an argument, large or not.
 #[derive(Clone, Copy)]
@@ -36,6 +37,28 @@ impl<'a> Value<'a> {
     }
     pub fn chunks(self, table: &'a Table) -> impl Iterator<Item = &'a [u8]> {
         (0..).map_while(move |index| self.chunk(table, index))
+    }
+    /// The whole value in one piece.
+    #[inline]
+    pub fn bytes(self, table: &'a Table) -> Cow<'a, [u8]> {
+        match self {
+            Value::Inline(bytes) => bytes.into(),
+            Value::Large(_) => Vec::from_iter(self.chunks(table)).concat().into(),
+        }
+    }
+    /// Copies the bytes from `start` on to the front of `out`, as far as the value has any.
+    #[inline]
+    pub fn read_at(self, table: &Table, start: usize, out: &mut [u8]) {
+        let (range, mut out) = (start..start + out.len(), out.iter_mut());
+        let mut copy = |bytes: Option<&[u8]>| {
+            bytes.into_iter().flatten().zip(&mut out).for_each(|(from, to)| *to = *from)
+        };
+        match self {
+            Value::Inline(bytes) => copy(bytes.get(start..)),
+            Value::Large(reference) => reference
+                .covering(range)
+                .for_each(|(_, part, within)| copy(read(table, part).map(|it| &it[within]))),
+        }
     }
     pub fn equals(self, table: &'a Table, bytes: &[u8]) -> bool {
         self.len() == bytes.len()

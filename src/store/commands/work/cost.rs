@@ -24,8 +24,8 @@ pub(crate) enum Cost {
 impl Cost {
     #[inline]
     pub fn of(op: Op) -> Cost {
-        static COSTS: [Cost; 256] = {
-            let (mut costs, mut at) = ([Cost::Proportional; 256], 0);
+        static COSTS: [Cost; Op::TABLE_LEN] = {
+            let (mut costs, mut at) = ([Cost::Proportional; Op::TABLE_LEN], 0);
             while at < Op::ALL.len() {
                 costs[Op::ALL[at] as usize] = classify(Op::ALL[at]);
                 at += 1;
@@ -44,6 +44,7 @@ const fn classify(op: Op) -> Cost {
         | Pexpiretime | Dbsize | Watch | Publish | Spublish => Cost::Proportional,
         Hget | Hmget | Hexists | Hlen | Hstrlen | Llen | Lindex | Scard | Sismember | Smismember | Zcard
         | Zscore | Zmscore | Zcount | Zlexcount | Zrank | Zrevrank | Xlen => Cost::Proportional,
+        Getbit | Geopos | Geodist | Geohash => Cost::Proportional,
         Httl | Hpttl | Hexpiretime | Hpexpiretime => Cost::Proportional,
         // A history has at most 256 writers, and so at most as many heads and counters.
         VersionPublish | VersionMerge | VersionCompare => Cost::Proportional,
@@ -61,6 +62,9 @@ const fn classify(op: Op) -> Cost {
         | Sinter | Sintercard | Sunion | Sdiff => Cost::Read,
         Zrange | Zrevrange | Zrangebyscore | Zrevrangebyscore | Zrangebylex | Zrevrangebylex
         | Zrandmember | Zscan | Zunion | Zinter | Zintercard | Zdiff => Cost::Read,
+        Bitcount | Bitpos | BitfieldRo | Pfcount | Geosearch | GeoradiusRo | GeoradiusbymemberRo | SortRo => {
+            Cost::Read
+        }
         Xrange | Xrevrange | Xread | Xpending | Xinfo => Cost::Read,
         ModelAggregate | ModelParams | ModelInfo | VersionHeads | VersionGet | VersionList => Cost::Read,
 
@@ -72,6 +76,8 @@ const fn classify(op: Op) -> Cost {
         // This publishes all users again.
         SetAcl => Cost::Measured,
         Move | Restore => Cost::Measured,
+        Setbit | Bitfield | Bitop | Pfadd | Pfmerge | Sort => Cost::Measured,
+        Geoadd | Geosearchstore | Georadius | Georadiusbymember => Cost::Measured,
         // Any change of a collection can move long keys or references to another page.
         Hset | Hmset | Hsetnx | Hdel | Hincrby | Sadd | Srem | Spop | Smove => Cost::Measured,
         Hexpire | Hpexpire | Hexpireat | Hpexpireat | Hpersist | Hsetex | Hgetex | Hgetdel => Cost::Measured,

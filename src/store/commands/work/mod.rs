@@ -29,6 +29,7 @@
 //! - A chunk of the string that `APPEND` or `SETRANGE` changes: 4.
 //! - A stream entry that is delivered or claimed: about 400.
 //! - A tombstone that a command passes over in an eventual class: about 32.
+//! - 64 bytes of a bitmap that are read, 4 of a chunk that is copied for an edit, or 1 that `SORT` copies: 1.
 
 mod cost;
 
@@ -104,4 +105,18 @@ pub(crate) fn admit_repeated_name(state: &State, len: usize, times: usize) -> Ou
     Err(CommandError::limit(format!(
         "ERR the command uses a name of {len} bytes {times} times, above the limit of {MEASURED_MAX} bytes; split it, or use a shorter name"
     )))
+}
+
+/// Measures work that the running command is about to do, or refuses the command if it alone would pass the
+/// limit. Call it before changing anything. `cure` ends the error.
+#[inline]
+pub(crate) fn charge_command(state: &State, work: u64, cure: &str) -> Outcome {
+    let total = state.entry.measured.get().saturating_add(work);
+    if MEASURED_MAX < total {
+        return Err(CommandError::limit(format!(
+            "ERR the command needs at least {total} bytes of work, above the limit of {MEASURED_MAX}; {cure}"
+        )));
+    }
+    state.measure(work);
+    Ok(())
 }

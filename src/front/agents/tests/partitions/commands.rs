@@ -87,3 +87,28 @@ fn a_pipeline_takes_a_constant_number_of_rounds() {
     });
     assert!(rounds[1] <= rounds[0] + 2 && rounds[0] <= 4, "{rounds:?}");
 }
+
+#[test]
+fn bitmaps_hyperloglogs_positions_and_sorts_cross_partitions() {
+    let mut twins = Twins::new(2);
+    let fields = " GET u4 4".repeat(100);
+    for (line, expected) in [
+        ("SETBIT a 1 1; SETBIT b 9 1; BITOP OR c a b; BITCOUNT c; DEL a b c", ":0 :0 :2 :2 :3"),
+        ("PFADD a x y; PFADD b y z; PFCOUNT a b; PFMERGE a b; PFCOUNT a; DEL a b", ":1 :1 :3 +OK :3 :2"),
+        (
+            "GEOADD a 1 1 m; GEORADIUS a 1 1 9 m STORE b; GEOSEARCHSTORE d b FROMMEMBER m BYRADIUS 1 m",
+            ":1 :1 :1",
+        ),
+        ("EXISTS a b d; DEL a b d; RPUSH a 1 2; SORT a DESC STORE b; LPOS b 1", ":3 :3 :2 :2 :1"),
+        ("MSET {b}1 9 {b}2 8; SORT a BY {b}* GET {b}* STORE b; LPOS b 9", "+OK :2 :1"),
+        ("ONCE 1-c 1 SORT a STORE b; DEL b; ONCE 1-c 1 SORT a STORE b; EXISTS b", ":2 :1 :2 :0"),
+        ("EVAL return(server.call('SORT',KEYS[1],'STORE',KEYS[2])) 2 a b; LLEN b", ":2 :2"),
+    ] {
+        assert_eq!(twins.ask(line), expected, "{line}");
+    }
+    let replies =
+        twins.ask(&format!("MULTI; SETBIT c 7 1; BITOP NOT d c; BITFIELD d{fields}; ONCE 1-c 2 EXEC"));
+    assert_eq!(replies.matches(":14").count(), 100, "{replies}");
+    assert!(twins.ask("ONCE 1-c 3 PFADD e; ONCE 1-c 3 PFCOUNT e").contains("has named a different command"));
+    twins.0[1].0.check();
+}

@@ -33,7 +33,7 @@ use quorate_core::limits::{BATCH_REPLIES_MAX, REPLIES_MADE_MAX};
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::acl::decode_number;
-use quorate_resp::batch::{Command, FLAG_RESP3, Frames, write_frame};
+use quorate_resp::batch::{Code, Command, EXTENDED, FLAG_RESP3, Frames, write_frame};
 use quorate_resp::blob::{CHUNK_BYTES, is_reference, mark_values};
 use quorate_resp::coordination::UNRECORDED;
 use quorate_resp::named::{Name, Owner};
@@ -212,7 +212,7 @@ fn with_resp3_steps(command: &Command<'_>) -> Option<Vec<u8>> {
     for step in steps.by_ref() {
         write_frame(
             &mut rewritten,
-            step.opcode,
+            step.code(),
             FLAG_RESP3 | step.flags & quorate_resp::batch::FLAGS_DATABASE,
             step.args(),
         );
@@ -230,12 +230,14 @@ fn with_resp3_steps(command: &Command<'_>) -> Option<Vec<u8>> {
 /// the front end.
 fn fingerprint(command: &Command<'_>, level: u64) -> u64 {
     let (mut hasher, mut large) = (blake3::Hasher::new(), None::<Box<blake3::Hasher>>);
-    let mut add = |opcode: u8, args: &mut dyn Iterator<Item = (&[u8], bool)>| {
-        hasher.update(&[0, opcode]);
+    let mut add = |code: Code, args: &mut dyn Iterator<Item = (&[u8], bool)>| {
+        hasher.update(&[0, code.opcode]);
+        if code.opcode == EXTENDED && level::V6 <= level {
+            hasher.update(&[code.extension]);
+        }
         // `PUBLISH` may have a third argument, the number of receivers on the sending node, which must not
         // affect the hash.
-        let is_counted =
-            level::V4 <= level && matches!(Op::from_u8(opcode), Some(Op::Publish | Op::Spublish));
+        let is_counted = level::V4 <= level && matches!(code.op(), Some(Op::Publish | Op::Spublish));
         for (mut arg, is_value) in args.take(if is_counted { 2 } else { usize::MAX }) {
             if is_reference(arg) {
                 arg = &[];
@@ -246,13 +248,13 @@ fn fingerprint(command: &Command<'_>, level: u64) -> u64 {
         }
     };
     if command.op == Op::Exec {
-        add(Op::Exec as u8, &mut std::iter::empty());
+        add(Op::Exec.into(), &mut std::iter::empty());
         for step in Frames::new(command.args().nth(1).unwrap_or_default()) {
             let op = step.command().map_or(Op::Exec, |command| command.op);
-            add(step.opcode, &mut mark_values(op, step.args()).filter(|_| step.opcode != LITERAL));
+            add(step.code(), &mut mark_values(op, step.args()).filter(|_| step.opcode != LITERAL));
         }
     } else {
-        add(command.op as u8, &mut mark_values(command.op, command.args()));
+        add(command.op.into(), &mut mark_values(command.op, command.args()));
     }
     let number = |hasher: &blake3::Hasher| decode_number(hasher.finalize().as_bytes());
     number(&hasher) ^ large.map_or(0, |large| number(&large))

@@ -5,9 +5,9 @@
 //! the list of its chunks (`resp::blob`). A *part* is one item of that list, and a *window* is a byte range
 //! of a reference.
 //!
-//! The bytes that a reference covers never change, and a chunk's id is never reused. A reference therefore
-//! identifies one version of a value, and copies share their chunks. The table counts the references to each
-//! chunk (`index`), and `collect` frees the unused ones.
+//! The bytes that a reference covers never change once a reader can have it (`state::edits`), and a chunk's id is
+//! never reused. A reference therefore identifies one version of a value, and copies share their chunks. The
+//! table counts the references to each chunk (`index`), and `collect` frees the unused ones.
 //!
 //! ```text
 //! PREFIX                          the next chunk id, in a record of `Kind::Counter`
@@ -22,21 +22,23 @@ pub(crate) mod collect;
 
 use super::strings::next;
 use crate::commands::reply::Reply;
-use crate::commands::state::State;
 use crate::commands::state::builder::Builder;
+use crate::commands::state::{State, as_string};
 use crate::commands::views::blob::{Value, read};
 use crate::error::{CommandError, Outcome};
-use crate::table::Table;
-use crate::table::chunks::{PREFIX, chunk, chunk_key};
+use crate::table::chunks::{PREFIX, chunk, chunk_key, reference_in};
 use crate::table::record::Kind;
+use crate::table::{Place, Table};
 use quorate_core::base::{Stamp, level};
 use quorate_core::limits::{ARGUMENT_BYTES_MAX, BULK_BYTES_MAX};
 use quorate_resp::batch::{Args, Command};
 pub(crate) use quorate_resp::blob::CHUNK_BYTES;
 use quorate_resp::blob::{Part, Reference, Window, is_reference, mark_values};
+use std::ops::Range;
 
 /// The only field of the record that holds the next chunk id.
 const NEXT_ID: &[u8] = b"next";
+static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
 
 impl Builder {
     pub fn push(&mut self, state: &mut State, mut bytes: &[u8]) {
@@ -55,7 +57,6 @@ impl Builder {
     }
     /// Appends `count` zero bytes. All full chunks of zeros share one stored chunk.
     pub fn push_zeros(&mut self, state: &mut State, count: usize) {
-        static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
         let first = count.min((CHUNK_BYTES - self.tail.len()) % CHUNK_BYTES);
         self.push(state, &ZEROS[..first]);
         let (full, last) = ((count - first) / CHUNK_BYTES, (count - first) % CHUNK_BYTES);
@@ -144,6 +145,62 @@ pub(crate) fn pieces<'t>(table: &'t Table, window: Window<'_>) -> Option<Vec<&'t
         Some(bytes)
     };
     window.reference.parts().map(piece).collect()
+}
+
+/// Passes the bytes in `range` of the string at `key`, as far as they exist, to `visit` in pieces, until it
+/// returns false. The chunks that it loads from disk do not pile up.
+pub(crate) fn visit(
+    state: &mut State,
+    key: &[u8],
+    range: Range<usize>,
+    mut visit: impl FnMut(&[u8]) -> bool,
+) {
+    let record = state.table.find(state.table.place(key), key).filter(|it| !it.is_expired(state.now));
+    match Value::of(record.and_then(|it| as_string(it).ok()).unwrap_or_default(), state.level) {
+        Value::Inline(bytes) => _ = visit(&bytes[range.start.min(bytes.len())..range.end.min(bytes.len())]),
+        Value::Large(reference) => {
+            for (_, part, within) in Vec::from_iter(reference.covering(range)) {
+                if !visit(&read(&state.table, part).unwrap_or(&ZEROS)[within]) {
+                    break;
+                }
+                state.table.relieve_scan();
+            }
+        }
+    }
+    state.table.relieve_scan();
+}
+
+/// Overwrites bytes of the large string at `key`, which must cover them. It replaces only the parts that change.
+pub(crate) fn patch(state: &mut State, (place, key): (Place, &[u8]), mut start: usize, mut bytes: &[u8]) {
+    while !bytes.is_empty()
+        && let Some(record) = state.table.find(place, key)
+        && let Some(reference) = reference_in(record)
+    {
+        let Some((index, part, within)) = reference.covering(start..start + bytes.len()).next() else {
+            return;
+        };
+        let (head, rest) = bytes.split_at(within.len());
+        (start, bytes) = (start + head.len(), rest);
+        if state.entry.edits.owns(part.chunk) && !state.table.blobs().is_shared(part.chunk) {
+            let name = chunk_key(part.chunk);
+            state.table.update(state.table.place(&name), &name, |chunk| {
+                chunk
+                    .string_mut()
+                    .into_iter()
+                    .for_each(|(all, at)| all[at..][within.clone()].copy_from_slice(head));
+            });
+        } else {
+            let (id, deadline) = (next_id(state).unwrap_or(0), record.deadline());
+            let (edited, mut changed) =
+                (reference.with_part(index, Part { chunk: id, ..part }), copy(&state.table, part));
+            changed[within].copy_from_slice(head);
+            let copied = put_chunk(state, &changed);
+            debug_assert_eq!(copied.chunk, id);
+            state.put_string(place, key, &edited, deadline);
+            state.entry.edits.note_copy(id);
+            state.measure(copied.len as u64 / 4);
+        }
+    }
 }
 
 /// Stores a chunk under a new id.

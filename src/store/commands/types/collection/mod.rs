@@ -21,6 +21,8 @@ use crate::table::collection::tree::Reader;
 use crate::table::collection::{Type, of_type};
 use editor::Editor;
 use quorate_core::base::level;
+use std::cmp::Ordering;
+use std::ops::Range;
 
 /// A command that visits more elements than this visits them in the order of their pages. Changing it needs a
 /// new feature level.
@@ -30,6 +32,20 @@ const UNSORTED_MAX: usize = 1024;
 /// each.
 pub(crate) fn sorts(count: usize, level: u64) -> bool {
     UNSORTED_MAX < count && level::V6 <= level
+}
+
+/// Leaves the items that would have these ranks if all were sorted, in their order. `compare` must find no
+/// two items equal, so that the result does not depend on the sorting algorithm.
+pub(crate) fn sort_ranks<T>(items: &mut Vec<T>, ranks: Range<usize>, compare: impl Fn(&T, &T) -> Ordering) {
+    if ranks.end < items.len() {
+        items.select_nth_unstable_by(ranks.end, &compare);
+        items.truncate(ranks.end);
+    }
+    if (1..items.len()).contains(&ranks.start) {
+        items.select_nth_unstable_by(ranks.start, &compare);
+    }
+    items.drain(..ranks.start.min(items.len()));
+    items.sort_unstable_by(&compare);
 }
 
 /// The collection at `key`, which must be of this type.

@@ -50,6 +50,10 @@ impl Members {
     pub fn has_space(&self) -> bool {
         self.names.len() + ITEM_BYTES * self.len() < BATCH_BYTES_MAX
     }
+    pub fn get(&self, index: usize) -> (&[u8], f64) {
+        let (name, score) = &self.items[index];
+        (&self.names[name.clone()], *score)
+    }
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], f64)> {
         self.items.iter().map(|(name, score)| (&self.names[name.clone()], *score))
     }
@@ -113,18 +117,14 @@ pub(crate) fn store(
     mut next_batch: impl FnMut(&mut State, Option<&Collection>, &mut Members) -> bool,
 ) -> Result<usize, CommandError> {
     if result.len == 0 {
-        if state.remove(key) {
-            state.notify(Class::Generic, "del", key);
-        }
+        state.remove_and_notify(key);
         return Ok(0);
     }
     let (trees, class) = if kind == Type::Set { (1, Class::Set) } else { (2, Class::SortedSet) };
     let bytes = result.name_bytes + MEMBER_BYTES * result.len as u64;
     let replaced = state.peek(key).map_or(0, |record| record.size());
     let growth = (trees * bytes + key.len() as u64 + KEY_BYTES).saturating_sub(replaced);
-    if state.entry.memory_max != 0 && state.is_full_by(growth) {
-        return Err(state.out_of_memory());
-    }
+    state.admit_growth(growth)?;
     if kind == Type::SortedSet {
         admit_reordered(state, result.bytes())?;
     }

@@ -1,6 +1,7 @@
 //! Commands on sorted sets. A sorted set is a collection with two trees: one from hashed members to scores, and one sorted by score.
 
 mod combine;
+pub(crate) mod geo;
 pub(crate) mod prefetch;
 mod ranges;
 pub(crate) mod score;
@@ -170,11 +171,25 @@ fn zadd(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) ->
     let flags = Flags::parse(&mut args, op == Op::Zincrby)?;
     // No pair takes effect unless all scores are valid. The first is checked before it is used.
     args.clone().step_by(2).skip(1).try_for_each(|text| score::parse(text).map(drop))?;
-    let mut given = score::parse(next(&mut args)?)?;
+    let first = (score::parse(next(&mut args)?)?, next(&mut args)?);
+    let others = std::iter::from_fn(|| score::parse(args.next()?).ok().zip(args.next()));
+    add_all(state, key, &flags, std::iter::once(first).chain(others), reply)
+}
+
+/// Adds or updates members as the options of `ZADD` say, and writes that command's reply.
+#[inline]
+fn add_all<'a>(
+    state: &mut State,
+    key: &[u8],
+    flags: &Flags,
+    members: impl Iterator<Item = (f64, &'a [u8])>,
+    reply: &mut Reply<'_>,
+) -> Outcome {
     let mut set = Editor::open(state, key, Type::SortedSet)?;
     let (mut added, mut updated, mut last) = (0, 0, None);
-    while let Some(member) = args.next().map(Key::hashed) {
+    for (given, name) in members {
         set.relieve();
+        let member = Key::hashed(name);
         let old = score_of(set.read(), member);
         last = flags.new_score(old, given)?;
         if let Some(new) = last.filter(|new| old != Some(*new)) {
@@ -184,7 +199,6 @@ fn zadd(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) ->
             put(&mut set, member, new);
             *if old.is_some() { &mut updated } else { &mut added } += 1;
         }
-        given = args.next().map_or(Ok(0.0), score::parse)?;
     }
     if 0 < added + updated {
         set.finish(Class::SortedSet, if flags.incr { "zincr" } else { "zadd" });

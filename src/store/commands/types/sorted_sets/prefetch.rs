@@ -46,7 +46,7 @@ pub(crate) fn add<'t>(plan: &mut Plan<'t>, op: Op, set: Reader<'t>, mut args: Ar
 }
 
 /// Adds the member's leaves to `plan`. Returns its score if the leaf that holds it is already in memory.
-fn add_member<'t>(plan: &mut Plan<'t>, set: Reader<'t>, member: &[u8]) -> Option<f64> {
+pub(super) fn add_member<'t>(plan: &mut Plan<'t>, set: Reader<'t>, member: &[u8]) -> Option<f64> {
     let key = Key::hashed(member);
     let score = plan.add_key(set.tree(MEMBERS), key).then(|| score_of(set, key))??;
     plan.add_key(set.tree(SCORES), score_key(score, member));

@@ -27,7 +27,7 @@ fn parse_any(text: &[u8]) -> Option<f64> {
 }
 
 /// Maps a score to an integer that sorts in the same order. `0.0` and `-0.0` map to the same integer.
-pub(super) fn order(score: f64) -> u64 {
+pub(crate) fn order(score: f64) -> u64 {
     let bits = (score + 0.0).to_bits();
     if bits & SIGN == 0 { bits | SIGN } else { !bits }
 }
