@@ -20,7 +20,7 @@ use crate::replica::group::GroupReplica;
 use quorate_consensus::{Outbox, ProtocolExt};
 use quorate_core::base::Instant;
 use quorate_resp::Op;
-use quorate_resp::batch::Frames;
+use quorate_resp::batch::{EXTENDED, Frames};
 use std::time::Duration;
 
 /// A batch of this size may take long whatever its commands are.
@@ -150,7 +150,8 @@ fn has_long_command(batch: &[u8], is_nested: bool) -> bool {
             .args()
             .next()
             .and_then(<[u8]>::first)
-            .is_some_and(|op| *op == EXEC || IS_LONG[usize::from(*op)]),
+            .is_some_and(|op| matches!(*op, EXEC | EXTENDED) || IS_LONG[usize::from(*op)]),
+        EXTENDED => matches!(frame.code().op(), Some(Op::Bitop | Op::Sort | Op::Geosearchstore)),
         op => IS_LONG[usize::from(op)],
     })
 }

@@ -6,7 +6,7 @@ use super::document::Value;
 use std::ops::RangeInclusive;
 
 /// In meters, as in Redis.
-const EARTH_RADIUS: f64 = 6_372_797.560_856;
+pub(crate) const EARTH_RADIUS: f64 = 6_372_797.560_856;
 const LATITUDE_MAX: f64 = 85.051_128_78;
 pub(super) const UNITS: &[(&str, f64)] = &[("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)];
 /// About how many nanoseconds one distance takes.
@@ -37,7 +37,7 @@ pub(super) fn parse(text: &[u8]) -> Result<Point, String> {
 }
 
 /// In meters. `libm` gives the same bits on every system.
-pub(super) fn distance(from: Point, to: Point) -> f64 {
+pub(crate) fn distance(from: Point, to: Point) -> f64 {
     let [from, to] = [from, to].map(|point| point.map(f64::to_radians));
     let [east, north] = [0, 1].map(|at| libm::sin((to[at] - from[at]) / 2.0));
     let haversine = north * north + libm::cos(from[1]) * libm::cos(to[1]) * east * east;

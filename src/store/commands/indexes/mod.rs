@@ -44,7 +44,7 @@ pub(crate) mod excess;
 mod explain;
 mod expression;
 mod functions;
-mod geo;
+pub(crate) mod geo;
 pub(crate) mod index;
 pub(crate) mod info;
 pub(crate) mod job;

@@ -1,11 +1,10 @@
 //! Positions on a spherical earth, and their scores. A score is a 52-bit geohash, as in Redis: it interleaves
 //! the bits of the *cell* numbers of longitude and latitude. `libm` gives the same bits on every processor.
 
+use crate::commands::indexes::geo::{EARTH_RADIUS, distance};
 use std::f64::consts::FRAC_PI_2;
 use std::ops::Range;
 
-/// In meters.
-const EARTH_RADIUS: f64 = 6_372_797.560_856;
 pub(super) const LATITUDE_MAX: f64 = 85.051_128_78;
 /// The number of cells in each direction.
 const CELLS: u32 = 1 << 26;
@@ -70,16 +69,12 @@ impl Point {
         std::array::from_fn(|at| b"0123456789bcdefghjkmnpqrstuvwxyz"[digit(at) as usize])
     }
 
-    /// In meters, by the haversine formula.
+    /// In meters. Along a meridian Redis takes a shorter formula, which can round differently.
     pub fn distance(self, to: Point) -> f64 {
-        let east = libm::sin((to.longitude.to_radians() - self.longitude.to_radians()) / 2.0);
-        if east == 0.0 {
+        if to.longitude.to_radians() == self.longitude.to_radians() {
             return self.distance_north(to);
         }
-        let [from, to] = [self, to].map(|point| point.latitude.to_radians());
-        let north = libm::sin((to - from) / 2.0);
-        let haversine = north * north + libm::cos(from) * libm::cos(to) * east * east;
-        2.0 * EARTH_RADIUS * libm::asin(haversine.sqrt().min(1.0))
+        distance([self.longitude, self.latitude], [to.longitude, to.latitude])
     }
 
     /// The distance between the latitudes of both points.
