@@ -194,6 +194,8 @@ impl Run {
     pub fn of(flags: String, more: &[&OsStr]) -> Result<Run, Failure> {
         let mut command = Command::new(std::env::current_exe().map_err(|error| failed(&flags, &error))?);
         command.arg("bench").args(flags.split(' ')).args("--warm-up 700ms --no-results -o json".split(' '));
+        // `bench` refuses a password for a cluster of its own.
+        command.env_remove("QUORATE_PASSWORD");
         let out = command.args(more).output().map_err(|error| failed(&flags, &error))?;
         let complaint =
             String::from_utf8_lossy(&out.stderr).lines().last().unwrap_or("no command succeeded").into();
