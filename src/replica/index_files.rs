@@ -1,12 +1,16 @@
 //! The files of a shard's saved search indexes, each named `GROUP-ID.index`. All calls block.
 
+use crossbeam::channel::{Receiver, bounded};
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::{GroupId, Slot, SortedSet};
+use quorate_core::base::{GroupId, Slot, SortedMap, SortedSet};
 use quorate_runtime::fs::{self, File};
 use quorate_store::{IndexId, IndexImage, SavedIndex};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// For each group, the result of [`IndexFiles::load`] on another thread.
+pub(crate) type Loading = SortedMap<GroupId, Receiver<Vec<Result<SavedIndex, String>>>>;
 
 #[derive(Clone)]
 pub(crate) struct IndexFiles(Arc<Path>);
@@ -76,6 +80,22 @@ impl IndexFiles {
             })
         };
         self.all().into_iter().filter(|(own, _)| *own == group).map(|(_, path)| read(path)).collect()
+    }
+
+    /// Starts loading the indexes of all groups. A receiver gets nothing if there is no thread for that.
+    pub fn begin_loading(self) -> Loading {
+        let channel = |group| {
+            let (sender, receiver) = bounded(1);
+            ((group, sender), (group, receiver))
+        };
+        let (senders, loading): (Vec<_>, Loading) =
+            self.groups().unwrap_or_default().into_iter().map(channel).unzip();
+        if !senders.is_empty() {
+            let load =
+                move || senders.into_iter().for_each(|(group, sender)| _ = sender.send(self.load(group)));
+            let _ = std::thread::Builder::new().name("index".into()).spawn(load);
+        }
+        loading
     }
 
     pub fn save(&self, group: GroupId, slot: Slot, image: &IndexImage) -> Result<(), String> {

@@ -484,6 +484,7 @@ fn read_back(
     let directory = Directory::with_front_ends(config, &Sizes::NODE, known.certificate(), front_ends);
     let _ = tell.send(ThreadEvent::Known(known.origin, directory.clone()));
     let (secrets, entropy) = (Secrets::read(config)?, &mut SystemEntropy);
+    directory.storage().begin_loading_indexes(config);
     let files = &mut SnapshotFiles::of(&config.node.dir);
     let boot =
         |shard| recovery::boot_shard(&mut known, &directory, shard, &secrets, &mut driver, entropy, files);

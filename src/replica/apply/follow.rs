@@ -90,9 +90,10 @@ impl<M: HostedMachine> ApplyAgent<M> {
 
     fn load_saved_indexes(&mut self) {
         let Some(files) = &self.shared.index_files else { return };
+        let mut loading = self.shared.directory.storage().take_loading_indexes(self.shared.shard);
         for id in Vec::from_iter(remove_unhosted_files(files, |id| self.groups.contains_key(&id))) {
             if let Some(group) = self.groups.get_mut(&id) {
-                group.load_indexes(&self.shared);
+                group.load_indexes(&self.shared, &mut loading);
             }
         }
     }

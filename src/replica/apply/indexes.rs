@@ -7,7 +7,7 @@
 use super::hosted::Hosted;
 use super::shared::Shared;
 use super::{HostedMachine, workers};
-use crate::index_files::IndexFiles;
+use crate::index_files::{IndexFiles, Loading};
 use crossbeam::channel::Receiver;
 use quorate_core::base::{GroupId, Instant, Slot, SortedSet};
 use quorate_store::{IndexHold, IndexId, SavedIndex};
@@ -93,7 +93,7 @@ impl Indexing {
 }
 
 impl<M: HostedMachine> Hosted<M> {
-    pub(super) fn load_indexes(&mut self, shared: &Shared) {
+    pub(super) fn load_indexes(&mut self, shared: &Shared, loading: &mut Loading) {
         let (Some(files), id) = (shared.index_files.clone(), self.id) else { return };
         self.keyspace_mut().hold_indexes(IndexHold::Loading);
         let first_slot = self.applier().applied();
@@ -103,7 +103,9 @@ impl<M: HostedMachine> Hosted<M> {
             generation: u64::MAX,
             ..Indexing::default()
         }));
-        indexing.start(shared.now, move || Done::Loaded(files.load(id)));
+        let begun = loading.remove(&id);
+        let load = move || begun.and_then(|it| it.recv().ok()).unwrap_or_else(|| files.load(id));
+        indexing.start(shared.now, move || Done::Loaded(load()));
     }
 
     /// Why the last removal of the group's files failed, if it did.

@@ -2,6 +2,7 @@
 
 use super::damage::Damage;
 use super::disk::Disk;
+use crate::index_files::{IndexFiles, Loading};
 use crate::value_files::ValueFiles;
 use quorate_core::base::{Arrange, NodeSet, SharedCounter, Slot, SortedMap, Stamp, lock};
 use quorate_core::machine::memory_alarm::{Alarm, Lacks};
@@ -98,6 +99,7 @@ pub struct Storage {
     /// The memory of the entries that wait for the backup.
     pub unshipped_bytes: SharedCounter,
     shards: Mutex<SortedMap<u8, ValueFiles>>,
+    loading_indexes: Mutex<SortedMap<u8, Loading>>,
     cache_bytes: SharedCounter,
     ram_bytes: SharedCounter,
     /// As of the last `divide`.
@@ -113,6 +115,7 @@ impl Storage {
             shipping: Mutex::default(),
             unshipped_bytes: SharedCounter::default(),
             shards: Mutex::default(),
+            loading_indexes: Mutex::default(),
             cache_bytes: SharedCounter::new(limits.cache_bytes),
             ram_bytes: SharedCounter::new(limits.ram_bytes),
             resident_bytes: SharedCounter::default(),
@@ -137,6 +140,16 @@ impl Storage {
         let share = self.cache_bytes.get() / u64::from(config.cluster.shards);
         let files = self.values(shard).map_or_else(|| ValueFiles::open(config, shard, share), Ok)?;
         Ok(lock(&self.shards).entry(shard).or_insert(files).clone())
+    }
+
+    /// Starts reading the saved search indexes of all shards, so that this overlaps with their recovery.
+    pub fn begin_loading_indexes(&self, config: &Resolved) {
+        let begin = |shard| (shard, IndexFiles::of(&config.node.dir, shard).begin_loading());
+        *lock(&self.loading_indexes) = (0..config.cluster.shards).map(begin).collect();
+    }
+
+    pub(crate) fn take_loading_indexes(&self, shard: u8) -> Loading {
+        lock(&self.loading_indexes).remove(&shard).unwrap_or_default()
     }
 
     /// Sets the cache sizes from the usage of every replica and its shard. Returns whether the node is out of
