@@ -35,6 +35,8 @@ const LARGE_LOG_RATIO: u64 = 2;
 /// wants a short log.
 const LONG_LOG_BYTES: std::ops::RangeInclusive<u64> = 256 << 20..=1 << 30;
 const LONG_LOG_RATIO: u64 = 10;
+/// The most log that a snapshot waits for because the same long values are overwritten again and again.
+const OVERWRITTEN_LOG_BYTES_MAX: u64 = 4 << 30;
 /// The byte threshold is divided by this while values are being evicted to disk anyway. A snapshot is then
 /// cheap, and shortens a restart.
 const EVICTING_DIVISOR: u64 = 4;
@@ -74,6 +76,8 @@ pub(super) struct Snapshots {
     bytes_since: u64,
     /// The value of `bytes_since` when the snapshot in progress began.
     bytes_before: u64,
+    /// The log that the next snapshot waits for, judging by the values that the last one has stored.
+    overwritten_log_bytes: u64,
     /// Like `bytes_since`, but only the entries' bodies.
     command_bytes_since: u64,
     /// The part of `bytes_since` that is not real log growth, but an initial offset (`Triggers::ahead`) that
@@ -98,6 +102,7 @@ impl Snapshots {
             entries_since: triggers.head_start(triggers.entries),
             bytes_since: triggers.head_start(triggers.bytes),
             bytes_before: 0,
+            overwritten_log_bytes: 0,
             command_bytes_since: 0,
             bytes_ahead: triggers.head_start(triggers.bytes),
             is_log_long: false,
@@ -160,6 +165,13 @@ impl Snapshots {
     pub fn deadline(&self, now: Instant) -> Option<Instant> {
         (self.phase == Phase::Chunks).then(|| self.pace.next(now))
     }
+    /// Records the bytes of long values that a snapshot has stored. If they were under half of its log, most writes replaced values that
+    /// were never stored, so a longer log will not make the next snapshot cost much more.
+    fn note_stored(&mut self, stored_bytes: u64) {
+        let wanted = stored_bytes.saturating_mul(LONG_LOG_RATIO).min(OVERWRITTEN_LOG_BYTES_MAX);
+        let is_long = *LONG_LOG_BYTES.start() <= wanted.min(self.triggers.bytes);
+        self.overwritten_log_bytes = if is_long && stored_bytes < self.bytes_before / 2 { wanted } else { 0 };
+    }
     /// Whether a snapshot is due. `cached_bytes` is the size of the long values that it may have to store, or
     /// `None` while they are being evicted to disk anyway.
     fn is_due(&self, state_bytes: u64, cached_bytes: Option<u64>) -> bool {
@@ -172,7 +184,8 @@ impl Snapshots {
         let enough = self.triggers.entries <= self.entries_since || bytes <= self.bytes_since;
         let log_bytes_min = state_bytes
             .div_ceil(WRITE_AMPLIFICATION_MAX)
-            .max(state_bytes.saturating_sub(SMALL_STATE_BYTES).saturating_mul(LARGE_LOG_RATIO));
+            .max(state_bytes.saturating_sub(SMALL_STATE_BYTES).saturating_mul(LARGE_LOG_RATIO))
+            .max(cached_bytes.map_or(0, |_| self.overwritten_log_bytes));
         let is_worthwhile = enough && log_bytes_min <= self.bytes_since;
         is_worthwhile || self.is_requested || self.is_log_long || self.claim.is_made()
     }
@@ -211,6 +224,8 @@ impl<M: HostedMachine> Hosted<M> {
             Phase::End => {
                 if self.send_to_manager(shared, Keep::End) {
                     self.snapshots.phase = Phase::Idle;
+                    let stored_bytes = self.keyspace_mut().take_stored_bytes();
+                    self.snapshots.note_stored(stored_bytes);
                     shared.permits.release(self.id, &mut self.snapshots.claim);
                     self.counts.snapshots += 1;
                     shared.totals.snapshots += 1;
@@ -333,6 +348,23 @@ impl<M: HostedMachine> Hosted<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_log_grows_longer_only_while_writes_replace_many_long_values() {
+        for (threshold, stored, due) in
+            [(256, 20, 1024), (256, 300, 3000), (256, 500, 4096), (256, 600, 1024), (255, 300, 255)]
+        {
+            let (bytes, within) = (threshold << 20, std::time::Duration::ZERO);
+            let mut snapshots =
+                Snapshots::new(Triggers { entries: 9, bytes, ahead: 0, beside: 0, every: 9, within });
+            snapshots.bytes_before = 1 << 30;
+            snapshots.note_stored(stored << 20);
+            snapshots.count_entry((due - 1) << 20, false);
+            assert!(!snapshots.is_due(0, Some(600 << 20)));
+            snapshots.count_entry(1 << 20, false);
+            assert!(snapshots.is_due(0, Some(600 << 20)));
+        }
+    }
 
     #[test]
     fn only_a_high_byte_threshold_rises_with_the_state() {

@@ -567,7 +567,7 @@ pub const KNOBS: &[Knob] = &[
         "raft.snapshot_threshold_bytes",
         size(64 * KIB, 1 << 40),
         Value("256MiB"),
-        "Also take a snapshot after this many bytes of commands. A value of 256MiB or more rises with the data, up to 1GiB. It is a quarter as high while the data exceeds the cache. A lower value speeds up restarts but writes more.",
+        "Also take a snapshot after this many bytes of commands. A value of 256MiB or more rises with the data, up to 1GiB, or 4GiB while writes keep replacing the same values. It is a quarter as high while the data exceeds the cache. A lower value speeds up restarts but writes more.",
     ),
     knob(
         "raft.snapshot_keep",

@@ -94,6 +94,11 @@ impl Keyspace {
         step
     }
 
+    /// Takes the bytes of long values that were stored since the last call.
+    pub fn take_stored_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.state.table.storage.stored_bytes)
+    }
+
     /// The approximate size of a full checkpoint. `None` if the state is not separated.
     pub fn bytes_with_stubs(&self) -> Option<u64> {
         let table = &self.state.table;

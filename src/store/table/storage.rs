@@ -42,6 +42,8 @@ pub(crate) struct Storage {
     cold_bytes: u64,
     /// Invariant: the number of long values, cached or cold.
     long_count: u64,
+    /// The bytes of the values that the table has passed to the disk since the host last took this count.
+    pub stored_bytes: u64,
     pub(super) excess: Excess,
     /// This table's current contribution to the shard's total of cached bytes.
     published_bytes: u64,
@@ -259,6 +261,7 @@ impl Storage {
         if stores {
             let (disk, group) = self.disk.as_ref().expect("only a table with segments stores values");
             disk.put_all(*group, &digests, &values);
+            self.stored_bytes += values.iter().map(|value| value.len() as u64).sum::<u64>();
         }
         digests
     }
@@ -267,6 +270,7 @@ impl Storage {
         let value = record.encoded(&mut self.scratch);
         let digest = record.digest().unwrap_or_else(|| ValueDigest::of(value));
         values.put(*group, &digest, value);
+        self.stored_bytes += value.len() as u64;
         self.scratch.shrink_to(SCRATCH_BYTES_MAX);
         digest
     }
