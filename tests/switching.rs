@@ -27,7 +27,8 @@ fn run(seed: u64, nodes: usize, faults: Faults, events: u64) -> Outcome {
 /// Asserts that a run without faults switches a protocol. It also serves as the test that must fail under the
 /// deliberate bug (canary) `applied-after-seal`.
 pub fn calm_switches() {
-    assert_ne!(run(1, 3, Faults::NONE, 10_000).switches, 0);
+    // Only some runs have an entry after the stop command, which the canary needs.
+    (1..=4).for_each(|seed| assert_ne!(run(seed, 3, Faults::NONE, 10_000).switches, 0));
 }
 
 #[test]
