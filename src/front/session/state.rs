@@ -73,6 +73,8 @@ pub(crate) struct Watch {
     pub before_first: u64,
     /// The same count after the last `WATCH` that went into the log.
     pub after_last: u64,
+    /// The destination and the number of the write batch that has the first `WATCH`, unless its keys are in partitions.
+    pub first_batch: Option<(Destination, u64)>,
 }
 
 impl Default for Settings {

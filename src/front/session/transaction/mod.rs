@@ -297,7 +297,7 @@ impl Session {
     }
 
     /// Submits the queued commands as one `EXEC`. `name` is set for `ONCE ... EXEC`. It first waits for the
-    /// connection's `WATCH` commands to be answered.
+    /// connection's `WATCH` commands to be answered, unless none has left this node yet.
     pub(crate) fn exec(
         &mut self,
         context: &mut SessionContext,
@@ -317,7 +317,10 @@ impl Session {
                 return Taken::Yes;
             }
         };
-        if self.watch.token != 0 && self.flow.answered() < self.watch.after_last {
+        // A batch is applied as a whole. So if one batch has the watches and the reads after them, no write can come between them unseen.
+        let group = &context.groups[handle];
+        let is_gathered = self.watch.first_batch == Some((group.id, group.gather.writes.number()));
+        if self.watch.token != 0 && self.flow.answered() < self.watch.after_last && !is_gathered {
             self.transaction = Some(Transaction::Open(queue));
             return Taken::Not(Stop::Waiting);
         }
@@ -392,14 +395,20 @@ impl Session {
         let cost = Cost { growth: 0, reply: reply_size::SMALL_BYTES };
         let bytes = batch_bytes(arguments.clone());
         if self.watch.token == 0 {
-            self.watch.before_first = self.output.planned;
+            (self.watch.before_first, self.watch.first_batch) = (self.output.planned, None);
         }
         if is_large(bytes, &arguments) {
             self.error(context, &format!("ERR WATCH exceeds {BATCH_BYTES_MAX} bytes or {ARGUMENTS_MAX} arguments; watch fewer keys at once"));
         } else {
             let watch = Submission { handle, op: Op::Watch, bytes, cost, is_part: false };
             match self.submit(context, watch, arguments, counts) {
-                Ok(()) => self.watch.after_last = self.output.planned,
+                Ok(()) => {
+                    self.watch.after_last = self.output.planned;
+                    let group = &context.groups[handle];
+                    if self.watch.token == 0 && group.class.is_none() && !group.id.is_class() {
+                        self.watch.first_batch = Some((group.id, group.gather.writes.number()));
+                    }
+                }
                 Err(Refusal::Error(error)) => self.error(context, &error),
                 Err(Refusal::Wait(stop)) => return Taken::Not(stop),
             }

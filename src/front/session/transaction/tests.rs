@@ -134,6 +134,19 @@ fn exec_waits_for_its_watch_and_does_not_use_one_with_an_unknown_outcome() {
 }
 
 #[test]
+fn exec_does_not_wait_for_watches_that_are_all_in_its_batch() {
+    let mut client = Client::new();
+    assert_eq!(client.run(b"WATCH a\r\nGET a\r\nWATCH b\r\nMULTI\r\nINCR a\r\nEXEC\r\n").stop, Stop::Starved);
+    client.leave();
+    let [Demand::Write { body, .. }] = &client.requests[..] else { panic!("one batch") };
+    let ops = Vec::from_iter(Reader::new(body.bytes()).map(|command| command.op));
+    assert_eq!(ops, [Op::Watch, Op::Get, Op::Watch, Op::Exec]);
+    client.run(b"WATCH a\r\n");
+    client.leave();
+    assert_eq!(client.run(b"GET a\r\nMULTI\r\nEXEC\r\n").stop, Stop::Waiting);
+}
+
+#[test]
 fn exec_is_charged_the_bytes_that_it_takes_in_its_batch() {
     let mut client = Client::new();
     client.ask("MULTI\r\nSET a 1");
