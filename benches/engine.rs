@@ -1,7 +1,8 @@
 //! The embedded engine against the Redis port, under the same load: five Raft nodes on this machine, 1,024 writes in flight, 100,000
 //! keys with values of 256 bytes, synced on a quorum. `quorate bench` supplies the second figure.
 //!
-//! `cargo bench --bench engine` runs it in full; without `--bench` it runs small and without the comparison, as a test.
+//! `cargo bench --bench engine` runs it in full; without `--bench` it runs small and without the comparison, as a test. With
+//! `--survey ADDRESS DIRECTORY` it is the driver that `scripts/measuring/survey/engines.py` describes.
 
 use quorate::engine::{ConsensusConfig, ConsensusEngine, Error, block_on};
 use quorate_core::base::Prng;
@@ -18,6 +19,11 @@ const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 256;
 
 fn main() -> Result<(), Error> {
+    if let [_, flag, address, directory] = &Vec::from_iter(std::env::args())[..]
+        && flag == "--survey"
+    {
+        return block_on(survey(address, directory));
+    }
     let is_full = std::env::args().any(|argument| argument == "--bench");
     let (warm_up, duration) = match is_full {
         true => (Duration::from_secs(2), Duration::from_secs(5)),
@@ -48,6 +54,47 @@ async fn start() -> Result<Vec<ConsensusEngine>, Error> {
         engines.push(engine);
     }
     Ok(engines)
+}
+
+async fn survey(address: &str, directory: &str) -> Result<(), Error> {
+    let config = ConsensusConfig { cluster_size: 1, data_dir: Some(directory.into()), ..Default::default() };
+    let (engine, value, mut prng) = (ConsensusEngine::new(config)?, "v".repeat(100), Prng::from_seed(1));
+    engine.start_node(address, &[address]).await?;
+    engine.wait_for_leader(Duration::from_secs(60)).await?;
+    let set =
+        |key: &String| engine.propose(format!(r#"{{"op":"set","key":"{key}","value":"{value}"}}"#), "survey");
+    let cas = |key: &String| {
+        engine.execute(
+            format!(r#"{{"op":"cas","key":"{key}","expected":"{value}","value":"{value}"}}"#),
+            "survey",
+        )
+    };
+    println!("ready");
+    for line in std::io::stdin().lines().map_while(Result::ok) {
+        let words = Vec::from_iter(line.split(' '));
+        let [count, keys] = [1, 2].map(|at| words[at].parse::<u64>().expect("the survey sends numbers"));
+        let numbers = (0..count).map(|at| if words[0] == "fill" { at } else { prng.below(keys) });
+        for keys in Vec::from_iter(numbers.map(|number| format!("k:{number}"))).chunks(IN_FLIGHT) {
+            match words[0] {
+                "cas" => await_all(keys.iter().map(cas)).await?,
+                "read" => await_all(keys.iter().map(|key| engine.read(key.clone()))).await?,
+                "read_local" => await_all(keys.iter().map(|key| engine.read_local(key.clone()))).await?,
+                _ => await_all(keys.iter().map(set)).await?,
+            }
+        }
+        println!("done");
+    }
+    Ok(())
+}
+
+/// A call of the engine queues its command, so all are in flight before the first is awaited.
+async fn await_all<T>(
+    calls: impl Iterator<Item = impl Future<Output = Result<T, Error>>>,
+) -> Result<(), Error> {
+    for call in Vec::from_iter(calls) {
+        call.await?;
+    }
+    Ok(())
 }
 
 /// A closed loop. Returns the writes per second.

@@ -32,6 +32,9 @@ class Resp:
         self._input.close()
         self._socket.close()
 
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
     @staticmethod
     def encode(commands: Sequence[Command]) -> bytes:
         parts = []

@@ -166,13 +166,13 @@ def etcd(setup: Setup, _flags: str) -> Report:
 
 
 class Redis:
-    """One server without persistence."""
+    """One server, without persistence unless `more_flags` turn it on."""
 
-    def __init__(self, setup: Setup, box: Sandbox) -> None:
+    def __init__(self, setup: Setup, box: Sandbox, *more_flags: object) -> None:
         program, self.port = setup.tools["redis-server"], free_ports(1)
         self.version, self.endpoint = _version(program), f"{LOOPBACK}:{self.port}"
         flags = ["--bind", LOOPBACK, "--port", self.port, "--dir", box.dir, "--save", "", "--appendonly", "no"]
-        self.child = box.spawn("redis", [program, *flags])
+        self.child = box.spawn("redis", [program, *flags, *more_flags])
         self.child.expect("Ready to accept connections")
 
 

@@ -18,6 +18,7 @@ from . import (
 )
 from .figures import Figure, field
 from .model import Case, Report, Section
+from .survey.section import SURVEY
 from .tables import (
     CPU,
     P50,
@@ -453,7 +454,7 @@ SECTIONS = {
     section.name: section
     for section in (
         *(OVERVIEW, PEERS, BASELINES, PROTOCOLS, ASYNCHRONOUS, CLUSTER_SIZE, VALUE_SIZE, KEYS, MEMORY),
-        *(WORKLOADS, COLLECTIONS, LARGE, CAPACITY, MEMORIES, EMBEDDINGS, MAINTENANCE, BACKGROUND, HEALING, SPARE),
+        *(WORKLOADS, SURVEY, COLLECTIONS, LARGE, CAPACITY, MEMORIES, EMBEDDINGS, MAINTENANCE, BACKGROUND, HEALING, SPARE),
         *(SECURITY, QUOTAS, GROUPS, THREADS, SCALING, RESIZE, BATCHING, IO_URING, ATTACKS, SOAK),
     )
 }
