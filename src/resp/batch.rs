@@ -90,6 +90,25 @@ pub fn rename_growth<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> u64 {
     to.saturating_sub(from) as u64
 }
 
+/// The bytes that a command reads of sources with these sizes. An intersection or a difference goes through one source, and only searches
+/// the others. Changing this needs a new feature level.
+pub fn combined_bytes(op: Op, sizes: impl Iterator<Item = u64>) -> u64 {
+    /// A search costs as much as reading this many members.
+    const SEARCH_RATIO: u64 = 4;
+    let (mut sum, mut count, mut read) = (0u64, 0, None);
+    for size in sizes {
+        (sum, count) = (sum.saturating_add(size), count + 1);
+        read = match op {
+            Op::Sintercard | Op::Sinterstore | Op::Zintercard | Op::Zinterstore => {
+                Some(size.min(read.unwrap_or(size)))
+            }
+            Op::Sdiffstore | Op::Zdiffstore => read.or(Some(size)),
+            _ => None,
+        };
+    }
+    read.map_or(sum, |read| sum.min(read.saturating_mul(SEARCH_RATIO * count)))
+}
+
 /// Whether a command that can grow the store is submitted even when the store is full, from feature level 4
 /// on. Such a command checks the memory limit itself.
 #[inline]

@@ -2,7 +2,7 @@
 
 use super::acl::guard::named;
 use super::local::{NOT_AN_INTEGER, client, integer};
-use super::{Session, SessionContext};
+use super::{Session, SessionContext, Submission};
 use crate::arguments::Args;
 use quorate_resp::command::Kind;
 use quorate_resp::parse::Parser;
@@ -17,6 +17,17 @@ pub(super) fn qualify_keys(parser: &mut Parser, bytes: &[u8], database: u8) {
     if let Kind::Data(op) = command.kind {
         let positions = database::key_positions(op, parser.args(bytes, first));
         parser.replace(bytes, positions.map(|at| first + at), database);
+    }
+}
+
+/// Lowers the bound of the reply to `KEYS` to the size of its database, so that a small one beside a large one needs no batch of its own.
+#[cold]
+pub(super) fn bound_listing(context: &SessionContext, keys: &mut Submission, database: u8) {
+    let group = &context.groups[keys.handle];
+    if database != 0 && group.view.is_member {
+        let [count, _] =
+            context.front_ends.statistics().sizes(|id| id == group.id.group())[usize::from(database)];
+        keys.cost.reply = keys.cost.reply.min(group.largest.listing(count));
     }
 }
 

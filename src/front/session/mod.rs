@@ -476,6 +476,8 @@ impl Session {
         let mut submission = context.submission(handle, op, args.from(1));
         if context.groups[handle].class.is_some() {
             self.choose_destination(context, &mut submission, args, 1, counts);
+        } else if op == Op::Keys {
+            databases::bound_listing(context, &mut submission, self.settings.database);
         }
         let outcome = self.submit(context, submission, args.from(1), counts);
         self.taken(context, outcome)

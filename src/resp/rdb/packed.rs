@@ -7,7 +7,7 @@ const END: u8 = 0xff;
 
 /// Decompresses LZF.
 pub(super) fn expand(mut stored: &[u8], len: usize) -> Option<Vec<u8>> {
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(len.min(16 * stored.len()));
     while let Some(control) = stored.split_off_first().map(|byte| usize::from(*byte)) {
         let count = match control >> 5 {
             0 => {
@@ -42,6 +42,11 @@ pub(super) struct Packed<'a> {
     width: usize,
 }
 
+enum Element<'a> {
+    Integer(i64),
+    Text(&'a [u8]),
+}
+
 /// The size of the trailer (`backlen`) that repeats the length of a listpack's element after it.
 pub(super) fn back_length_bytes(len: usize) -> usize {
     1 + [128, 16_383, 2_097_151, 268_435_455].iter().filter(|least| **least <= len).count()
@@ -65,6 +70,21 @@ impl<'a> Packed<'a> {
 
     /// Reads the next element.
     pub fn word(&mut self) -> Option<Vec<u8>> {
+        Some(match self.element()? {
+            Element::Integer(number) => number.to_string().into_bytes(),
+            Element::Text(text) => text.to_vec(),
+        })
+    }
+
+    /// Reads the next element, which must be an integer.
+    pub fn number(&mut self) -> Option<i64> {
+        match self.element()? {
+            Element::Integer(number) => Some(number),
+            Element::Text(text) => crate::read::number(text),
+        }
+    }
+
+    fn element(&mut self) -> Option<Element<'a>> {
         match self.format {
             Format::Listpack => self.of_listpack(),
             Format::Ziplist => self.of_ziplist(),
@@ -76,21 +96,21 @@ impl<'a> Packed<'a> {
         self.rest.split_off_first().map(|byte| usize::from(*byte))
     }
 
-    fn integer(&mut self, bytes: usize) -> Option<Vec<u8>> {
+    fn integer(&mut self, bytes: usize) -> Option<Element<'a>> {
         let unused = 64 - 8 * bytes;
-        Some(((self.rest.try_get_uint_le(bytes).ok()? << unused) as i64 >> unused).to_string().into_bytes())
+        Some(Element::Integer((self.rest.try_get_uint_le(bytes).ok()? << unused) as i64 >> unused))
     }
 
-    fn text(&mut self, len: usize) -> Option<Vec<u8>> {
-        self.rest.split_off(..len).map(Vec::from)
+    fn text(&mut self, len: usize) -> Option<Element<'a>> {
+        self.rest.split_off(..len).map(Element::Text)
     }
 
-    fn of_listpack(&mut self) -> Option<Vec<u8>> {
+    fn of_listpack(&mut self) -> Option<Element<'a>> {
         let before = self.rest.len();
         let word = match self.byte()? {
-            small @ ..0x80 => small.to_string().into_bytes(),
+            small @ ..0x80 => Element::Integer(small as i64),
             first @ 0x80..0xc0 => self.text(first & 0x3f)?,
-            first @ 0xc0..0xe0 => (((first << 8 | self.byte()?) << 3) as i16 >> 3).to_string().into_bytes(),
+            first @ 0xc0..0xe0 => Element::Integer((((first << 8 | self.byte()?) << 3) as i16 >> 3).into()),
             first @ 0xe0..0xf0 => self.byte().and_then(|low| self.text((first & 0x0f) << 8 | low))?,
             0xf0 => self.rest.try_get_u32_le().ok().and_then(|len| self.text(len as usize))?,
             first => self.integer(*[2, 3, 4, 8].get(first - 0xf1)?)?,
@@ -102,7 +122,7 @@ impl<'a> Packed<'a> {
         self.rest.split_off(..bytes).map(|_| word)
     }
 
-    fn of_ziplist(&mut self) -> Option<Vec<u8>> {
+    fn of_ziplist(&mut self) -> Option<Element<'a>> {
         if self.byte()? == 0xfe {
             self.rest.split_off(..4)?;
         }
@@ -115,7 +135,7 @@ impl<'a> Packed<'a> {
             0xf0 => self.integer(3),
             0xd0 => self.integer(4),
             0xe0 => self.integer(8),
-            small @ 0xf1..=0xfd => Some((small - 0xf1).to_string().into_bytes()),
+            small @ 0xf1..=0xfd => Some(Element::Integer(small as i64 - 0xf1)),
             _ => None,
         }
     }

@@ -8,7 +8,6 @@
 use super::input::Decoded;
 use super::packed::{Format, Packed};
 use super::{Consumer, Counters, Group, Input, PIECE_WEIGHT, Pending, Piece, Sink, WORD_WEIGHT, code};
-use crate::read::number;
 use std::collections::BTreeMap;
 
 /// The flags of an entry.
@@ -52,7 +51,7 @@ impl Input<'_> {
 
     /// Reads the next element of a node as a number.
     fn integer(&mut self, packed: &mut Packed<'_>) -> Decoded<u64> {
-        let parsed = packed.word().and_then(|word| number::<i64>(&word));
+        let parsed = packed.number();
         self.spend(8)?;
         parsed.map(|it| it as u64).ok_or_else(|| self.damage("a stream entry lacks a number"))
     }

@@ -91,9 +91,10 @@ impl Value {
         self.bytes[0] == code::HASH_EXPIRING
     }
 
+    #[inline]
     pub fn word(&mut self, bytes: &[u8]) {
         self.lengths([bytes.len() as u64]);
-        self.bytes.put_slice(bytes);
+        self.bytes.extend_from_slice(bytes);
     }
 
     pub fn score(&mut self, score: f64) {
@@ -103,7 +104,7 @@ impl Value {
     fn lengths<const N: usize>(&mut self, numbers: [u64; N]) {
         for number in numbers {
             match number {
-                ..0x40 => self.bytes.put_u8(number as u8),
+                ..0x40 => self.bytes.push(number as u8),
                 0x40..0x4000 => self.bytes.put_u16(0x4000 | number as u16),
                 0x4000..0x1_0000_0000 => self.bytes.put_uint(0x80 << 32 | number, 5),
                 _ => self.bytes.extend([0x81].into_iter().chain(number.to_be_bytes())),
@@ -124,7 +125,7 @@ impl Value {
     ) -> Value {
         let (mut entries, mut nodes, mut len) = (entries.peekable(), Value::part(), 0);
         let first = entries.peek().map_or(0, |entry| entry.0);
-        let count = nodes.stream_nodes(&mut entries.inspect(|_| len += 1), usize::MAX);
+        let count = nodes.stream_nodes(entries.inspect(|_| len += 1), usize::MAX);
         let mut value = Value::stream_header(count, has_activity);
         value.append(nodes);
         value.stream_tail((len, first), counters, groups, has_activity);
@@ -141,17 +142,22 @@ impl Value {
 
     /// Adds nodes until the value is at least `bytes` long or the entries run out. Returns the number of
     /// nodes.
-    pub fn stream_nodes(&mut self, entries: &mut dyn Iterator<Item = Entry>, bytes: usize) -> u64 {
+    pub fn stream_nodes<W: AsRef<[u8]>>(
+        &mut self,
+        mut entries: impl Iterator<Item = (u128, impl AsRef<[W]>)>,
+        bytes: usize,
+    ) -> u64 {
         let mut count = 0;
         while !self.has(bytes)
             && let Some(first) = entries.next()
         {
             let (mut node, mut len) = (Listpack::default(), 1);
-            node.entry(first.0, &first);
+            node.bytes.reserve(2 * NODE_BYTES);
+            node.entry(first.0, first.0, first.1.as_ref());
             while node.bytes.len() < NODE_BYTES
                 && let Some(entry) = entries.next()
             {
-                node.entry(first.0, &entry);
+                node.entry(first.0, entry.0, entry.1.as_ref());
                 len += 1;
             }
             self.has_ambiguous_trailer |= node.has_ambiguous_trailer;
@@ -238,33 +244,39 @@ struct Listpack {
 
 impl Listpack {
     /// Appends an element, followed by the trailer that repeats its length.
-    fn element(&mut self, header: &[u8], body: &[u8]) {
-        let len = header.len() + body.len();
+    #[inline]
+    fn element<const N: usize>(&mut self, header: [u8; N], body: &[u8]) {
+        let len = N + body.len();
+        self.bytes.extend_from_slice(&header);
+        self.bytes.extend_from_slice(body);
+        self.elements += 1;
+        if len < 0x80 { self.bytes.push(len as u8) } else { self.long_trailer(len) }
+    }
+
+    fn long_trailer(&mut self, len: usize) {
         let count = back_length_bytes(len);
         self.has_ambiguous_trailer |= count != len.ilog2() as usize / 7 + 1;
-        self.bytes.put_slice(header);
-        self.bytes.put_slice(body);
         self.bytes.extend(
             (0..count).rev().map(|at| (len >> (7 * at)) as u8 & 0x7f | u8::from(at + 1 < count) << 7),
         );
-        self.elements += 1;
     }
 
+    #[inline]
     fn integer(&mut self, number: u64) {
         match number {
-            ..0x80 => self.element(&[number as u8], &[]),
-            _ => self.element(&[0xf4], &number.to_le_bytes()),
+            ..0x80 => self.element([number as u8], &[]),
+            _ => self.element([0xf4], &number.to_le_bytes()),
         }
     }
 
     /// Appends a stream entry, with its id relative to `base`, the node's id.
-    fn entry(&mut self, base: u128, (id, words): &Entry) {
-        let (ms, sequence) = (((id >> 64) - (base >> 64)) as u64, (*id as u64).wrapping_sub(base as u64));
+    fn entry(&mut self, base: u128, id: u128, words: &[impl AsRef<[u8]>]) {
+        let (ms, sequence) = (((id >> 64) - (base >> 64)) as u64, (id as u64).wrapping_sub(base as u64));
         [0, ms, sequence, words.len() as u64 / 2].into_iter().for_each(|number| self.integer(number));
-        for word in words {
+        for word in words.iter().map(AsRef::as_ref) {
             match (word.len() as u32).to_le_bytes() {
-                [len @ ..0x40, 0, 0, 0] => self.element(&[0x80 | len], word),
-                [a, b, c, d] => self.element(&[0xf0, a, b, c, d], word),
+                [len @ ..0x40, 0, 0, 0] => self.element([0x80 | len], word),
+                [a, b, c, d] => self.element([0xf0, a, b, c, d], word),
             }
         }
         self.integer(4 + words.len() as u64);

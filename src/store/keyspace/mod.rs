@@ -15,7 +15,7 @@ use super::routing::Routing;
 use super::table::{HashKey, Table};
 use crate::FaultModel;
 use crate::commands::execute::catalog::{Authority, Internal};
-use crate::commands::execute::{eviction, execute, execute_plain_set};
+use crate::commands::execute::{eviction, execute, execute_plain_get, execute_plain_set};
 use crate::commands::reply::{Reserve, refuse};
 use crate::commands::search;
 use crate::commands::state::State;
@@ -58,6 +58,10 @@ const EXPIRING_BYTES_MIN: usize = 24;
 /// The same for a field of a hash. An entry frees expired fields by the same rules as keys.
 const EXPIRING_FIELD_BYTES_MIN: usize = 8;
 
+/// The limits of the space that is reserved for the replies of a read batch, which may need far less.
+const RESERVED_REPLY_BYTES_MAX: usize = 1 << 20;
+const REPLY_RATIO_MAX: usize = 32;
+
 /// The keys of one group, with their values, deadlines and watches.
 pub struct Keyspace {
     options: Options,
@@ -87,6 +91,8 @@ pub struct Keyspace {
     /// The limit of the next entry, if the members have voted for one (`set_pool_limit`).
     pool_limit: u64,
     passes: compaction::Passes,
+    /// The bytes of replies for each byte of the last read batch.
+    reply_ratio: usize,
 }
 
 impl Keyspace {
@@ -107,6 +113,7 @@ impl Keyspace {
             is_full: false,
             pool_limit: 0,
             passes: Default::default(),
+            reply_ratio: 0,
         }
     }
     /// Makes the keyspace a group of `class`: sets its hash slots, its fault model, and either its routing or
@@ -281,17 +288,21 @@ impl Keyspace {
         }
         self.state.local.search.begin_read();
         let mut reads = Commands::of(batch, true);
+        // Growing step by step would copy the replies once more.
+        replies.bytes.reserve((batch.len() * self.reply_ratio).min(RESERVED_REPLY_BYTES_MAX));
+        let start = replies.bytes.len();
         while let Some(command) = self.next_command(&mut reads, false, Some(replies)) {
             if command.op == Op::Scope {
                 let next = self.next_command(&mut reads, false, Some(replies));
                 acl::scope::run(&mut self.state, (&command, next), None, Some(replies), execute);
-            } else if command.op.is_read() {
-                execute(&mut self.state, &command, Some(replies));
-            } else {
+            } else if !command.op.is_read() {
                 refuse(replies, &CommandError::WriteAmongReads(command.op.name()));
+            } else if !execute_plain_get(&self.state, &command, reads.slot(), replies) {
+                execute(&mut self.state, &command, Some(replies));
             }
         }
         reads.finish(&mut self.state.table);
+        self.reply_ratio = (replies.bytes.len() - start).div_ceil(batch.len().max(1)).min(REPLY_RATIO_MAX);
     }
 
     /// Returns the next command that the feature level allows. At level 1 any other command ends the batch.

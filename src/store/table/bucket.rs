@@ -171,6 +171,11 @@ impl Buckets {
         let index = self.index(place.bucket);
         self.segments[index].slots.get_mut(slot).filter(|it| it.rank() == rank(place) && !it.is_vacant())
     }
+    /// The record in a slot that `first` has returned, which may since have become another.
+    #[inline(always)]
+    pub fn at_slot(&self, place: Place, slot: usize) -> Option<&Record> {
+        self.segment(place.bucket).slots.get(slot).filter(|it| !it.is_vacant())
+    }
     /// The address of the slot that a search reads first. This does not read it.
     #[inline(always)]
     pub fn home_address(&self, place: Place) -> usize {

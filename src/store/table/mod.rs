@@ -77,9 +77,16 @@ const PURGED_MIN: usize = 64;
 /// Returns the records of a bucket, sorted by key. Their stored order depends on the table's history, which
 /// may differ between replicas with equal states, so replies must not depend on it.
 pub(super) fn in_order(bucket: Bucket<'_>) -> Vec<&Record> {
-    let mut records: Vec<&Record> = bucket.iter().collect();
-    key_order::sort(&mut records);
+    let mut records = Vec::new();
+    append_in_order(bucket, &mut records);
     records
+}
+
+/// Like `in_order`, without a new allocation.
+pub(super) fn append_in_order<'t>(bucket: Bucket<'t>, records: &mut Vec<&'t Record>) {
+    let start = records.len();
+    records.extend(bucket.iter());
+    key_order::sort(&mut records[start..]);
 }
 
 /// The key of the hash function. It is the same on all replicas, and hard to guess for clients, who could
@@ -270,6 +277,10 @@ impl Table {
         let numbers = self.used.from(start).chain(self.used.iter().take_while(move |at| *at < start));
         numbers.map(|at| (at, self.buckets.get(at))).filter(|(_, bucket)| 0 < bucket.len())
     }
+    /// The first bucket from `start` on that can have records.
+    pub fn next_used(&self, start: usize) -> Option<usize> {
+        self.used.from(start).next()
+    }
     /// The buckets that can have keys of a database, in order.
     pub fn buckets_of(&self, database: u8) -> impl Iterator<Item = usize> {
         let all = (database == 0).then(|| self.used.iter());
@@ -370,6 +381,11 @@ impl Table {
     /// Like `find`, but it may return a stub.
     pub fn peek(&self, place: Place, key: &[u8]) -> Option<&Record> {
         self.buckets.find(place, |record| record.key() == key)
+    }
+    /// A fast path for `peek`, which finds the record only if it is in `slot`.
+    #[inline(always)]
+    pub fn peek_at(&self, (place, slot): (Place, usize), key: &[u8]) -> Option<&Record> {
+        self.buckets.at_slot(place, slot).filter(|record| record.key() == key)
     }
     /// Returns a record of this table with its value. Blocks if the value is cold and was not prefetched.
     #[inline(always)]

@@ -5,7 +5,7 @@
 //! *orphans*, which later log entries free. `TRANSACTIONS` is feature level 2, and `GROUPS` is 3.
 
 use super::fences::{default_class, definition};
-use super::support::{OPTIONS, apply_batch, ask, call, entry_after, store_at, tick};
+use super::support::{OPTIONS, apply_batch, ask, call, entry_after, keyspace, store_at, tick};
 use super::transactions::{apply, batch_of, restore, runs, snapshot, transferred, watch};
 use crate::snapshot::import::Import;
 use crate::snapshot::inspect::{self, Summary};
@@ -419,4 +419,48 @@ fn the_formats_are_stable() {
     let digest = to_hex(&filled(300).digest().0);
     let found = format!("{}\n{}\n{digest}\n", to_hex(&batch_of(&lines)), to_hex(&snapshot(&mut store)));
     assert_eq!(found, include_str!("collections.hex"));
+}
+
+#[test]
+fn the_last_of_equal_names_in_a_payload_counts() {
+    use quorate_resp::rdb::{Collection, write::Value};
+    for (kind, len) in [Collection::Set, Collection::SortedSet, Collection::Hash]
+        .into_iter()
+        .flat_map(|it| [(it, 5), (it, 3000)])
+    {
+        let (mut store, mut value) = (Store::new(OPTIONS), Value::collection(kind, 2 * len));
+        for at in 0..2 * len {
+            value.word(format!("m{}", at % len).as_bytes());
+            match kind {
+                Collection::SortedSet => value.score(at as f64),
+                Collection::Hash => value.word(at.to_string().as_bytes()),
+                _ => {}
+            }
+        }
+        let restore = [argv("RESTORE k 0"), vec![value.payload()]].concat();
+        assert_eq!(call(&mut store, Stamp(1), 0, &restore), "+OK");
+        let (count, get, expected) = match kind {
+            Collection::SortedSet => ("ZCOUNT k -inf inf", "ZSCORE k m1", format!("\"{}\"", len + 1)),
+            Collection::Hash => ("HLEN k", "HGET k m1", format!("\"{}\"", len + 1)),
+            _ => ("SCARD k", "SISMEMBER k m1", ":1".into()),
+        };
+        assert_eq!([ask(&mut store, count), ask(&mut store, get)], [format!(":{len}"), expected]);
+        keyspace(&mut store).state.table.check();
+    }
+}
+
+#[test]
+fn randomkey_finds_every_key_of_a_small_database_beside_a_large_one() {
+    let mut store = Store::new(OPTIONS);
+    (0..2000).for_each(|at| _ = ask(&mut store, &format!("SET k{at} 1")));
+    for name in ["a", "b", "c"] {
+        ask(&mut store, &format!("SET {name} 1"));
+        assert_eq!(ask(&mut store, &format!("MOVE {name} 1")), ":1");
+    }
+    let mut draw =
+        |database| call(&mut store, Stamp(1), quorate_resp::database::flags(database), &argv("RANDOMKEY"));
+    let none = draw(2);
+    let drawn = BTreeSet::from_iter((0..100).map(|_| draw(1)));
+    assert_eq!(drawn, ["\"a\"", "\"b\"", "\"c\""].map(String::from).into());
+    assert!(!none.starts_with('"'), "{none}");
 }

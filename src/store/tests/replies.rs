@@ -5,7 +5,7 @@
 //! largest key, string and record) and the *bounds* (such sizes for each range of key hashes). `CAPACITY` is
 //! feature level 5.
 
-use super::support::{OPTIONS, call, command, entry_after, store_at};
+use super::support::{OPTIONS, apply_batch, ask, call, command, entry_after, store_at};
 use super::transactions::{apply, batch_of};
 use crate::transcript::argv;
 use crate::{Extent, Replies, Store};
@@ -227,4 +227,28 @@ fn other_writes_leave_room_for_the_reply_of_a_pop() {
         assert!(text.contains("-INDETERMINATE"), "the other writes must have used up their space");
         assert!(text.ends_with("eeee\r\n"), "{}", &text[text.len() - 200..]);
     }
+}
+
+/// `GET` in a read batch has a fast path, and in the log it takes the general one.
+#[test]
+fn a_get_has_the_same_reply_among_reads_and_in_the_log() {
+    let mut store = store();
+    for line in [
+        "SET a 1",
+        "SET soon 2 PX 5",
+        "SET later 3 PX 5000",
+        "APPEND grown 4",
+        "APPEND grown 5",
+        "SETRANGE large 3000000 x",
+    ] {
+        ask(&mut store, line);
+    }
+    let mut body = Vec::new();
+    for key in ["a", "none", "soon", "later", "grown", "large", "wide", "long", "a"] {
+        command(&mut body, 0, &argv(&format!("GET {key}")));
+    }
+    let (logged, mut read) = (apply_batch(&mut store, Stamp(100), 0, body.clone()), Replies::default());
+    store.read(&body, &mut read);
+    assert_eq!(beginnings(&read)[..5], ["$1\r\n1\r\n", "$-1\r\n", "$-1\r\n", "$1\r\n3\r\n", "$2\r\n45\r\n"]);
+    assert!((read.bytes, read.ends) == (logged.bytes, logged.ends));
 }

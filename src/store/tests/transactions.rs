@@ -253,7 +253,7 @@ fn an_entry_refuses_costly_commands_past_its_work_limit_and_runs_the_others() {
     let mut store = Store::new(OPTIONS);
     apply(&mut store, batch_of(&["SETRANGE a 8000 x", "SET small 1", "SET huge 1e4900", "HSET h f 1e-4900"]));
     let fitting = WORK_MAX.div_ceil(8002 + 64) as usize;
-    let later = ["RENAME a x", "INCRBYFLOAT huge 0", "HINCRBYFLOAT h f 1", "INCRBYFLOAT n 0x1p999"];
+    let later = ["COPY a x", "INCRBYFLOAT huge 0", "HINCRBYFLOAT h f 1", "INCRBYFLOAT n 0x1p999"];
     let free = ["RENAME small s", "COPY s t", "INCRBYFLOAT t 0.5"];
     let copies = batch_of(&["COPY a b REPLACE"]).repeat(fitting);
     let transaction = exec(1, 0, &batch_of(&["INCR n", "COPY a c"]));

@@ -73,6 +73,12 @@ impl Largest {
             let elements = count.saturating_mul(self.string(key) + ELEMENT_BYTES);
             (if count == 1 { elements } else { elements.min(self.record(key)) }) + key.len() as u64
         };
-        op.keys(args.clone()).map(of_key).sum::<u64>() + ELEMENT_BYTES
+        let mut sizes = op.keys(args.clone()).map(of_key);
+        let bytes = match op {
+            Sinter | Zinter => sizes.min(),
+            Sdiff | Zdiff => sizes.next(),
+            _ => Some(sizes.sum()),
+        };
+        bytes.unwrap_or(0) + ELEMENT_BYTES
     }
 }

@@ -254,6 +254,11 @@ impl Largest {
         bytes.min(REPLY_BYTES_MAX as u64)
     }
 
+    /// An upper bound of the reply to `KEYS` in a database that had this many keys.
+    pub fn listing(&self, keys: u64) -> u64 {
+        keys.saturating_mul(self.key + SMALL_BYTES).min(self.memory) + self.growth + SMALL_BYTES
+    }
+
     /// The longest string under a key.
     #[inline]
     fn string(&self, key: &[u8]) -> u64 {
@@ -282,10 +287,24 @@ impl Largest {
     #[inline(never)]
     fn entries<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> u64 {
         const UNCOUNTED: u64 = 1000;
+        /// The same for a list of groups or consumers.
+        const LISTED: u64 = 100;
         let mut after_count = args.clone().skip_while(|arg| !arg.eq_ignore_ascii_case(b"COUNT")).skip(1);
         let count = after_count.next().and_then(quorate_resp::named::decimal).filter(|count| 0 < *count);
-        let is_range = matches!(op, Op::Xrange | Op::Xrevrange);
-        let count = count.unwrap_or(if is_range { u64::MAX } else { UNCOUNTED });
+        let count = count.unwrap_or_else(|| match op {
+            Op::Xrange | Op::Xrevrange => u64::MAX,
+            // The count is the last argument, or the one before a consumer's name.
+            Op::Xpending => {
+                args.clone().skip(4).filter_map(quorate_resp::named::decimal).max().unwrap_or(LISTED)
+            }
+            Op::Xinfo
+                if args.clone().count() < 3
+                    || args.clone().next().is_some_and(|it| it.eq_ignore_ascii_case(b"CONSUMERS")) =>
+            {
+                LISTED
+            }
+            _ => UNCOUNTED,
+        });
         let of_stream =
             |key| (2 * self.record(key)).min(count.saturating_mul(2 * (self.string(key) + SMALL_BYTES)));
         op.keys(args).map(of_stream).sum::<u64>() + 16 * SMALL_BYTES

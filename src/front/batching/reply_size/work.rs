@@ -7,6 +7,7 @@ use super::Largest;
 use crate::batching::gather::REPLIES_AIM;
 use quorate_core::limits::{BULK_BYTES_MAX, VALUE_BYTES_MAX};
 use quorate_resp::Op;
+use quorate_resp::batch::combined_bytes;
 use quorate_resp::command::Group;
 use quorate_resp::named::decimal;
 
@@ -28,6 +29,13 @@ const STRING_WORK_MAX: u64 = 128 << 10;
 const SPARSE_BYTES: u64 = 3000;
 /// The work of a search for positions, which looks at a small part of most sets.
 const SEARCH_WORK_MAX: u64 = 512 << 10;
+
+/// Whether the bounds and options of a range of a sorted set say how many members it has at most.
+fn is_counted_range<'a>(args: impl Iterator<Item = &'a [u8]> + Clone) -> bool {
+    let has = |name: &str| args.clone().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
+    let count = args.clone().skip_while(|arg| !arg.eq_ignore_ascii_case(b"LIMIT")).nth(2);
+    count.and_then(decimal).is_some() || !has("BYSCORE") && !has("BYLEX")
+}
 
 impl Largest {
     #[inline(never)]
@@ -59,14 +67,18 @@ impl Largest {
             }
             _ if op.group() == Group::Geo => self.stored_record(key).min(SEARCH_WORK_MAX),
             Op::Copy => self.stored_record(key),
-            Op::Rename | Op::Renamenx => self.stored_record(key).min(VALUE_BYTES_MAX as u64),
+            // Only a search index reads the value.
+            Op::Rename | Op::Renamenx => self.stored_record(key).min(VALUE_BYTES_MAX as u64) / 16,
             Op::ModelCreate | Op::ModelClose => CHUNKS_WORK,
             Op::Randomkey => UNKNOWN_WORK,
-            Op::Lrem | Op::Linsert => UNKNOWN_WORK + self.record(key) / 4,
-            _ => op
-                .keys(args)
-                .map(|key| self.stored_record(key))
-                .fold(UNKNOWN_WORK + self.growth, u64::saturating_add),
+            Op::Lrem | Op::Linsert | Op::Lpos => UNKNOWN_WORK + self.record(key) / 4,
+            Op::Zrangestore if is_counted_range(args.clone().skip(2)) => {
+                UNKNOWN_WORK + 2 * self.collection(Op::Zrange, args.skip(1))
+            }
+            _ => {
+                let sources = op.keys(args).skip(usize::from(!op.is_read()));
+                UNKNOWN_WORK + self.growth + combined_bytes(op, sources.map(|key| self.stored_record(key)))
+            }
         };
         (work / WORK_PER_BYTE).min(REPLIES_AIM)
     }

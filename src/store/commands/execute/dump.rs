@@ -1,12 +1,15 @@
 //! `DUMP` and `RESTORE`, and the values of an export, in Redis's serialization (`resp::rdb`).
 
 use crate::commands::reply::Reply;
+use crate::commands::search;
 use crate::commands::state::builder::Builder;
 use crate::commands::state::{State, quota};
 use crate::commands::types::collection::args::{at_least, is};
+use crate::commands::types::collection::editor::Editor;
 use crate::commands::types::crdt::Execute;
 use crate::commands::types::hashes::{self};
-use crate::commands::types::sorted_sets::score;
+use crate::commands::types::sets::result::Members;
+use crate::commands::types::sorted_sets::{self, score};
 use crate::commands::types::strings::next;
 use crate::commands::types::{json, streams};
 use crate::commands::views::blob::Value;
@@ -16,7 +19,8 @@ use crate::commands::work::WORK_MAX;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use crate::table::Table;
-use crate::table::collection::{self, Key, Reader, Type};
+use crate::table::collection::{self, Entry, Key, Reader, Type};
+use crate::table::fields::ORDERED_MAX;
 use crate::table::record::{Kind, Record, View};
 use quorate_core::base::{Stamp, level};
 use quorate_core::limits::{BULK_BYTES_MAX, REPLY_BYTES_MAX};
@@ -39,9 +43,9 @@ fn joined<'a>(table: &'a Table, stored: &'a [u8]) -> Cow<'a, [u8]> {
 }
 
 /// The value as it is seen at `now`. Fails if Redis has no such type, or if the value has more than about `bytes_max` bytes.
-pub(crate) fn encode(
-    table: &Table,
-    record: &Record,
+pub(crate) fn encode<'a>(
+    table: &'a Table,
+    record: &'a Record,
     now: Stamp,
     bytes_max: usize,
 ) -> Result<write::Value, CommandError> {
@@ -54,9 +58,9 @@ pub(crate) fn encode(
         return Err(too_large());
     }
     let left = Cell::new(Some(bytes_max));
-    let load = |stored: &[u8]| {
+    let load = |stored: &'a [u8]| {
         left.update(|left| left?.checked_sub(Value::of(stored, level::NEWEST).len()));
-        left.get().map_or(Vec::new(), |_| joined(table, stored).into())
+        left.get().map_or(Cow::default(), |_| joined(table, stored))
     };
     let value = match record.view() {
         View::String(stored) => write::Value::string(&load(stored)),
@@ -140,11 +144,11 @@ impl<'a> Paged<'a> {
 
     /// Encodes about `bytes` bytes of elements, starting at index `rank`.
     pub fn next_part(self, rank: usize, bytes: usize) -> Part {
-        self.part(rank, bytes, &|stored| joined(self.table, stored).into())
+        self.part(rank, bytes, &|stored| joined(self.table, stored))
     }
 
     /// Like `next_part`. `load` turns a stored value, which may be a reference to chunks, into its bytes.
-    fn part(self, mut rank: usize, bytes: usize, load: &dyn Fn(&[u8]) -> Vec<u8>) -> Part {
+    fn part(self, mut rank: usize, bytes: usize, load: &dyn Fn(&'a [u8]) -> Cow<'a, [u8]>) -> Part {
         let (reader, mut value) = (Reader::new(self.table, self.collection), write::Value::part());
         if self.is_stream() {
             let (rank, nodes) = streams::dump::encode_entries(reader, (rank, bytes), load, &mut value);
@@ -242,6 +246,9 @@ pub(crate) fn restore(
     }
     // Suspend the memory limit and events: no piece may fail now, and only the whole `RESTORE` is announced.
     let outer = (std::mem::take(&mut state.local.events), std::mem::take(&mut state.entry.memory_max));
+    if store_sorted(state, key, &pieces) {
+        pieces.retain(|piece| !matches!(piece, Piece::Elements(..)));
+    }
     let outcome = pieces.iter().try_for_each(|piece| store(state, key, piece, execute));
     (state.local.events, state.entry.memory_max) = outer;
     outcome?;
@@ -320,6 +327,50 @@ fn prepare(state: &mut State, piece: &mut Piece) -> Outcome {
             Err(CommandError::text(format!("ERR the payload has {what}, which this server does not support")))
         }
     }
+}
+
+/// Creates a set, a sorted set or a large hash from all `Piece::Elements` in the order of its tree, which fills one page after another.
+/// Returns false if the pieces must be added one by one instead.
+fn store_sorted(state: &mut State, key: &[u8], pieces: &[Piece]) -> bool {
+    let elements = pieces.iter().filter_map(|piece| match piece {
+        Piece::Elements(collection, words) => Some((*collection, words)),
+        _ => None,
+    });
+    let is_plain = level::V6 <= state.level && state.crdt.is_none();
+    let kind = match elements.clone().next().filter(|_| is_plain) {
+        Some((Collection::Set, _)) => Type::Set,
+        Some((Collection::SortedSet, _)) => Type::SortedSet,
+        // Only `HSET` asks the indexes whether they can take a hash.
+        Some((Collection::Hash, words))
+            if 2 * ORDERED_MAX < words.len() && !search::is_indexed(state, key) =>
+        {
+            Type::Hash
+        }
+        _ => return false,
+    };
+    let elements = elements.flat_map(|(collection, words)| words.chunks_exact(collection.width()));
+    let mut entries = Vec::from_iter(elements.map(|words| match words {
+        [score, member] if kind == Type::SortedSet => Entry { key: Key::hashed(member), value: score },
+        _ => Entry { key: Key::hashed(&words[0]), value: words.get(1).map_or(&[], Vec::as_slice) },
+    }));
+    // The last of equal names counts.
+    entries.reverse();
+    entries.sort_by_key(|entry| entry.key);
+    entries.dedup_by_key(|entry| entry.key);
+    if kind == Type::Hash && entries.len() <= ORDERED_MAX {
+        return false;
+    }
+    let mut editor = Editor::replacing(state, key, kind);
+    if kind == Type::SortedSet {
+        let mut members = Members::default();
+        for Entry { key, value } in entries {
+            members.push(key.name, score::parse(value).expect("the decoder has printed it"));
+        }
+        sorted_sets::put_all(&mut editor, &mut members);
+    } else {
+        editor.put_all(0, entries.into_iter());
+    }
+    true
 }
 
 /// Adds one decoded piece to the key.

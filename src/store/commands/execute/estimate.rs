@@ -17,7 +17,7 @@ use crate::table::record::{RECORD_OVERHEAD, Record, View};
 use quorate_core::base::{SortedMap, SortedSet, level};
 use quorate_core::limits::VALUE_BYTES_MAX;
 use quorate_resp::Op;
-use quorate_resp::batch::{Command, FLOAT_BYTES_MAX};
+use quorate_resp::batch::{Command, FLOAT_BYTES_MAX, combined_bytes};
 use quorate_resp::command::Group;
 
 /// The work of counting one more or one fewer reference to a chunk.
@@ -40,7 +40,9 @@ fn charge(state: &mut State, command: &Command<'_>, is_step: bool) -> Outcome {
         return Ok(());
     }
     let key = command.args().next().unwrap_or_default();
-    let work = work_of(state, command, Estimate::stored(state, key));
+    // Outside a transaction, no savepoint copies the value.
+    let is_moved = matches!(command.op, Op::Rename | Op::Renamenx) && !is_step && level::V6 <= state.level;
+    let work = if is_moved { 0 } else { work_of(state, command, Estimate::stored(state, key)) };
     if is_step {
         let limit = if 0 < work { MEASURED_MAX } else { 2 * MEASURED_MAX };
         if limit <= state.entry.work {
@@ -103,12 +105,12 @@ fn work_of(state: &State, command: &Command<'_>, first: Estimate) -> u64 {
         op if stores_result(op) => {
             let mut seen = SortedSet::new();
             let keys = command.keys().skip(1).filter(|key| state.level < level::V4 || seen.insert(*key));
-            let sizes = keys.filter_map(|key| state.peek(key)).map(Record::size);
-            sizes.filter(|size| FREE_BYTES_MAX < *size).sum()
+            let sizes = keys.map(|key| state.peek(key).map_or(0, Record::size));
+            let sizes = sizes.map(|size| if FREE_BYTES_MAX < size { size } else { 0 });
+            if state.level < level::V6 { sizes.sum() } else { combined_bytes(op, sizes) }
         }
         _ if first.weight <= FREE_BYTES_MAX => 0,
         Op::Copy => first.weight,
-        // Only a string is copied. The fields of a hash stay in place.
         Op::Rename | Op::Renamenx => first.weight.min(VALUE_BYTES_MAX as u64),
         _ => 0,
     }

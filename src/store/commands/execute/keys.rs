@@ -21,6 +21,7 @@ use crate::table::{Table, in_order};
 use quorate_core::base::Prng;
 use quorate_core::base::bounds::SMALL_MAX;
 use quorate_core::base::level;
+use quorate_core::limits::VALUE_BYTES_MAX;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use quorate_resp::blob::Reference;
@@ -60,6 +61,9 @@ pub(crate) fn rename(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut 
         memory::admit_within_margin(state, to.len().saturating_sub(from.len()) as u64)?;
     }
     if moves && let Some(record) = state.table.take(state.table.place(from), from) {
+        if level::V6 <= state.level && search::is_indexed(state, to) {
+            state.measure(record.size().min(VALUE_BYTES_MAX as u64) / 2);
+        }
         state.put_record(to, record);
         state.notify(Class::Generic, "rename_from", from);
         state.notify(Class::Generic, "rename_to", to);
@@ -172,7 +176,8 @@ pub(crate) fn memory(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_
             std::array::from_fn(|tree| Reader::new(&state.table, collection).tree(tree).len());
         for (tree, len) in lens.into_iter().enumerate() {
             let (seen, mut large) = (len.clamp(1, samples), 0);
-            pass::scan(state, Subject::Key(key), Span::forward(tree, 0..len.min(seen)), |_, entry| {
+            let sampled = if state.table.blobs().records() == 0 { 0 } else { len.min(seen) };
+            pass::scan(state, Subject::Key(key), Span::forward(tree, 0..sampled), |_, entry| {
                 large += Reference::parse(entry.value).map_or(0, Reference::len);
                 true
             });
@@ -192,6 +197,9 @@ pub(crate) fn kind(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// The number of random positions that RANDOMKEY tries before it falls back to a scan.
 const DRAWS_MAX: usize = 1024;
+/// A database with less than this fraction of the records is not worth the tries. RANDOMKEY then chooses among `CANDIDATES` of its keys.
+const SPARSE_RATIO: usize = 16;
+const CANDIDATES: usize = 8;
 
 /// RANDOMKEY: tries random positions in the hash table, as Redis does, until one holds a visible key. With
 /// few keys and many buckets that may take long, so after `DRAWS_MAX` tries it scans from a random start
@@ -202,12 +210,20 @@ pub(crate) fn randomkey(state: &mut State, database: u8, reply: &mut Reply<'_>) 
         looked_at.set(looked_at.get() + 1);
         is_listed(state, database, record)
     };
-    let drawn = (0..DRAWS_MAX).find_map(|_| draw(table, &mut prng).filter(visible));
+    let is_sparse =
+        database != 0 && level::V6 <= state.level && SPARSE_RATIO * table.keys_of(database) < table.len();
+    let drawn =
+        (0..if is_sparse { 0 } else { DRAWS_MAX }).find_map(|_| draw(table, &mut prng).filter(visible));
     match drawn.or_else(|| {
         if database == 0 {
             scan_from_random_record(table, visible, &mut prng)
         } else {
-            nearest(table, database, visible, &mut prng)
+            let mut found = around(table, database, state.level < level::V6, &mut prng).filter(visible);
+            if !is_sparse {
+                return found.next();
+            }
+            let found = Vec::from_iter(found.take(CANDIDATES));
+            found.get(prng.below(found.len().max(1) as u64) as usize).copied()
         }
     }) {
         Some(record) => reply.bulk(database::name(record.key())),
@@ -257,15 +273,17 @@ fn scan_from_random_record<'t>(
     found.or_else(|| later.find_map(least))
 }
 
-/// The first visible key of a database, starting from a random bucket.
-fn nearest<'t>(
+/// The records of the buckets that have keys of a database, starting from a random bucket. With `repeats`, it ends with the last
+/// bucket, so some come twice.
+fn around<'t>(
     table: &'t Table,
     database: u8,
-    visible: impl Fn(&&Record) -> bool,
+    repeats: bool,
     prng: &mut Prng,
-) -> Option<&'t Record> {
-    let later = table.databases.buckets(database, prng.below(table.bucket_count() as u64) as usize);
-    later.chain(table.buckets_of(database)).flat_map(|at| in_order(table.bucket(at))).find(visible)
+) -> impl Iterator<Item = &'t Record> + use<'t> {
+    let start = prng.below(table.bucket_count() as u64) as usize;
+    let earlier = table.buckets_of(database).take_while(move |at| repeats || *at < start);
+    table.databases.buckets(database, start).chain(earlier).flat_map(|at| in_order(table.bucket(at)))
 }
 
 /// DBSIZE: as in Redis, keys that are expired count until they are purged.

@@ -29,6 +29,7 @@ use crate::commands::reply::write_error;
 use crate::commands::state::atomic::note_error;
 use crate::error::{CommandError, Outcome};
 use crate::table::hidden::is_hidden;
+use crate::table::record::{Record, View};
 use quorate_core::base::{Stamp, level};
 use quorate_core::limits::{BATCH_REPLIES_MAX, REPLIES_MADE_MAX, REPLY_BYTES_MAX};
 use quorate_core::machine::Replies;
@@ -38,6 +39,7 @@ use quorate_resp::command::Group;
 use quorate_resp::database;
 use quorate_resp::events::Class;
 use quorate_resp::reply::Version;
+use quorate_resp::statistics::Count;
 use quorate_resp::{Op, skip};
 
 /// The work that is charged to a read whose reply turns out to be too long. A read may prepare this many
@@ -71,7 +73,7 @@ fn run_script(state: &mut State, command: &Command<'_>, replies: Option<&mut Rep
     });
 }
 
-/// Whether a feature is in use that `execute_plain_set` does not support. The patterns below name every
+/// Whether a feature is in use that the fast paths below do not support. The patterns below name every
 /// field, so that a new field does not compile until someone has decided whether it matters here.
 #[inline(always)]
 fn needs_general_path(state: &State) -> bool {
@@ -161,6 +163,43 @@ pub(crate) fn execute_plain_set(
         replies.spent += reply.spent;
         replies.ends.push(replies.bytes.len() as u32);
     }
+    true
+}
+
+/// The fast path for a `GET` of a string that is in memory and in `slot`. Like `execute_plain_set`, it returns false without any effect
+/// for anything else.
+#[inline(always)]
+pub(crate) fn execute_plain_get(
+    state: &State,
+    command: &Command<'_>,
+    slot: usize,
+    replies: &mut Replies,
+) -> bool {
+    if command.op != Op::Get || command.argument_count() != 1 || REPLIES_MADE_MAX < replies.spent {
+        return false;
+    }
+    let Some(key) = command.args().next() else { return false };
+    if needs_general_path(state) || state.crdt.is_some() || is_hidden(key) {
+        return false;
+    }
+    let record = state.table.peek_at((state.table.place(key), slot), key);
+    let Some(View::String(value)) =
+        record.filter(|it| !it.is_expired(state.now)).and_then(Record::cached_view)
+    else {
+        return false;
+    };
+    if is_reference(value) {
+        return false;
+    }
+    let mut reply =
+        Reply::to(&mut replies.bytes, replies.spent, REPLY_BYTES_MAX, Version::of_flags(command.flags));
+    reply.bulk(value);
+    if reply.is_too_long() {
+        return false;
+    }
+    replies.spent += reply.spent;
+    replies.ends.push(replies.bytes.len() as u32);
+    state.local.statistics.add(Count::Hits, 1);
     true
 }
 

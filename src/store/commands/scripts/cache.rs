@@ -8,7 +8,7 @@
 use crate::commands::state::State;
 use crate::commands::state::scripts::{before_change, cache_key};
 use crate::error::{CommandError, Outcome};
-use crate::table::fields::Fields;
+use crate::table::fields::{Field, Fields};
 use crate::table::record::Kind;
 use quorate_core::base::level;
 use quorate_core::limits::MIB;
@@ -34,6 +34,17 @@ fn is_pinned(value: &[u8]) -> bool {
     value.first() == Some(&1)
 }
 
+/// The unpinned script that is evicted after `last`, or first.
+fn oldest_after<'f>(all: &'f [Field], last: Option<&'f Field>) -> Option<&'f Field> {
+    // The time and the beginning of the name decide nearly all comparisons, without a call.
+    let number = |bytes: &[u8]| bytes.first_chunk().map_or(0, |first| u64::from_be_bytes(*first));
+    let age = |field: &'f Field| {
+        (number(field.value().get(1..).unwrap_or_default()), number(field.name()), field.name())
+    };
+    let (last, unpinned) = (last.map(age), all.iter().filter(|field| !is_pinned(field.value())));
+    unpinned.filter(|field| last.is_none_or(|last| last < age(field))).min_by_key(|field| age(field))
+}
+
 /// Adds a script that has been checked, and evicts unpinned ones if the limits require it. With `pins`, the
 /// script is never evicted.
 pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outcome {
@@ -47,23 +58,23 @@ pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outc
     if !is_exempt && state.entry.memory_max != 0 && state.is_full_by(value.len() as u64) {
         return Err(state.out_of_memory());
     }
-    let others =
-        fields(state).map_or(&[][..], Fields::items).iter().filter(|field| field.name() != sha.as_bytes());
-    let mut count = others.clone().count() + 1;
-    let mut bytes = others.clone().map(|field| field.value().len()).sum::<usize>() + value.len();
-    let mut candidates: Vec<_> = others.filter(|field| !is_pinned(field.value())).collect();
-    let mut evicted = Vec::new();
+    let (all, old) = (fields(state).map_or(&[][..], Fields::items), stored(state, sha));
+    let mut count = all.len() + usize::from(old.is_none());
+    let mut bytes =
+        all.iter().map(|field| field.value().len()).sum::<usize>() + value.len() - old.map_or(0, <[u8]>::len);
+    let (mut evicted, mut last) = (Vec::new(), None);
     while SCRIPTS_MAX < count || BYTES_MAX < bytes {
-        let age = |at: &usize| (candidates[*at].value().get(..HEADER_BYTES), candidates[*at].name());
-        let Some(oldest) = (0..candidates.len()).min_by_key(age) else {
+        let Some(field) = oldest_after(all, last) else {
             return Err(CommandError::limit(format!(
                 "ERR the loaded scripts would exceed {SCRIPTS_MAX} scripts or {BYTES_MAX} bytes; send SCRIPT FLUSH, \
                  and pass varying data in ARGV"
             )));
         };
-        let field = candidates.swap_remove(oldest);
-        (count, bytes) = (count - 1, bytes - field.value().len());
-        evicted.push(field.name().to_vec());
+        last = Some(field);
+        if field.name() != sha.as_bytes() {
+            (count, bytes) = (count - 1, bytes - field.value().len());
+            evicted.push(field.name().to_vec());
+        }
     }
     before_change(state);
     let key = cache_key();

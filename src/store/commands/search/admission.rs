@@ -179,9 +179,14 @@ pub(crate) fn admit_record(state: &State, from: &[u8], to: &[u8]) -> Outcome {
 
 pub(crate) const JSON_INDEXING: Indexing = Indexing { is_charged_for, admit: admit_json };
 
+/// Whether an index covers the key.
+pub(crate) fn is_indexed(state: &State, key: &[u8]) -> bool {
+    state.local.search.coverage.of(key).next().is_some()
+}
+
 /// Whether a write to this key must be admitted by an index.
 fn is_charged_for(state: &State, key: &[u8]) -> bool {
-    state.local.search.is_charged && state.local.search.coverage.of(key).next().is_some()
+    state.local.search.is_charged && is_indexed(state, key)
 }
 
 /// Admits JSON documents, each a key and its new text. `growth` is the growth of the records

@@ -13,7 +13,7 @@ mod savepoint;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use admission::{JSON_INDEXING, admit_record, run_charged};
+pub(crate) use admission::{JSON_INDEXING, admit_record, is_indexed, run_charged};
 pub(crate) use commands::{
     creating_commands, definitions, drop_all, prefixes_of, reload, replace_definition, restore, run,
     work_step,

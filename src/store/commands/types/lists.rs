@@ -51,9 +51,11 @@ fn push(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) ->
     let mut list = Editor::open(state, next(&mut args)?, Type::List)?;
     let (mut len, is_right) = (list.len(), matches!(op, Op::Rpush | Op::Rpushx));
     if 0 < len || matches!(op, Op::Lpush | Op::Rpush) {
-        for element in args {
-            list.insert_at(ELEMENTS, if is_right { len } else { 0 }, element);
-            len += 1;
+        let elements = args.inspect(|_| len += 1);
+        if is_right {
+            list.push_all(ELEMENTS, elements);
+        } else {
+            elements.for_each(|element| list.insert_at(ELEMENTS, 0, element));
         }
         list.finish(Class::List, push_event(is_right));
     }

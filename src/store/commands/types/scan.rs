@@ -19,9 +19,9 @@ use crate::commands::views::hash::Expiring;
 use crate::commands::views::hash::Hash;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::{DIGITS_MAX, decimal, integer};
+use crate::table::append_in_order;
 use crate::table::collection::{Key, Type};
 use crate::table::fields::{Field, ORDERED_MAX};
-use crate::table::in_order;
 use crate::table::record::Record;
 use quorate_core::base::level;
 use quorate_resp::batch::Args;
@@ -119,18 +119,19 @@ pub(crate) fn scan(state: &State, database: u8, mut args: Args<'_>, reply: &mut 
         let bucket = table.bucket(end);
         let len = bucket.iter().take(BUCKET_LEN_MAX + 1).count();
         if 0 < part || (has_parts && BUCKET_LEN_MAX < len) {
-            records.append(&mut in_order(bucket.part(part)));
+            append_in_order(bucket.part(part), &mut records);
             part = part.wrapping_add(1);
             if 0 < part {
                 continue;
             }
         } else if 0 < len {
-            records.append(&mut in_order(bucket));
+            append_in_order(bucket, &mut records);
         }
-        end = if database == 0 {
-            end + 1
-        } else {
-            table.databases.buckets(database, end + 1).next().unwrap_or(count)
+        end = match database {
+            // Replicas differ in which empty buckets count as used, so the cursor must not depend on that.
+            0 if options.count <= records.len() || end + 1 == count => end + 1,
+            0 => table.next_used(end + 1).unwrap_or(count),
+            _ => table.databases.buckets(database, end + 1).next().unwrap_or(count),
         };
     }
     let found: Vec<_> =
@@ -146,11 +147,13 @@ pub(crate) fn scan(state: &State, database: u8, mut args: Args<'_>, reply: &mut 
 pub(crate) fn keys(state: &State, database: u8, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let pattern = Some(next(&mut args)?).filter(|pattern| *pattern != b"*").map(Pattern::new);
     let options = Options { pattern, ..Options::new() };
-    // Sorted before they are matched: whether a pattern runs out of steps depends on the order.
-    let records = state.table.buckets_of(database).flat_map(|at| in_order(state.table.bucket(at)));
-    let mut seen = 0;
-    let records = records.inspect(|_| seen += 1);
-    let found: Vec<_> = records.filter(|r| is_listed(state, database, r) && options.wants(r)).collect();
+    let (mut found, mut records, mut seen) = (Vec::new(), Vec::new(), 0);
+    for at in state.table.buckets_of(database) {
+        // Sorted before they are matched: whether a pattern runs out of steps depends on the order.
+        append_in_order(state.table.bucket(at), &mut records);
+        seen += records.len();
+        found.extend(records.drain(..).filter(|r| is_listed(state, database, r) && options.wants(r)));
+    }
     // The table's set of used buckets can include emptied ones, so the number of visited buckets differs
     // after a snapshot load. All buckets are therefore charged, as in SCAN.
     options.charge(seen + state.table.bucket_count() / 32, reply)?;

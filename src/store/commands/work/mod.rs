@@ -9,8 +9,9 @@
 //! The work that counts against the first 64 MiB of an entry:
 //!
 //! - `COPY`: the size of the source; none up to 2 KiB. A large string counts 268 bytes for each chunk.
-//! - `RENAME`, `RENAMENX`: the same, but at most 2 MiB.
+//! - `RENAME`, `RENAMENX`: the same, but at most 2 MiB. From feature level 6 on, only in a transaction or a script.
 //! - `SUNIONSTORE`, `SINTERSTORE`, `SDIFFSTORE`, `ZUNIONSTORE`, `ZINTERSTORE`, `ZDIFFSTORE`: the size of the different sources above 2 KiB.
+//!   From feature level 6 on, a source that is only searched counts less (`combined_bytes`).
 //! - `ZRANGESTORE`: the size of the result.
 //! - `EVAL`, `EVALSHA`, `SCRIPT LOAD`: a byte for each step.
 //! - JSON writes: the stored text that they parse or scan, and 4 bytes for each value that their paths visit.
@@ -26,6 +27,7 @@
 //! - An element that `LREM` or `LINSERT` compares: 4.
 //! - 16 bytes that are compared or moved, or 8 that `SETRANGE` fills with zeros: 1.
 //! - A chunk of a large value that is renamed, copied, moved, or created as zeros: 32.
+//! - 2 bytes of a record that is renamed into a search index, up to 2 MiB: 1.
 //! - A chunk of the string that `APPEND` or `SETRANGE` changes: 4.
 //! - A stream entry that is delivered or claimed: about 400.
 //! - A tombstone that a command passes over in an eventual class: about 32.

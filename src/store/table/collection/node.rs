@@ -120,10 +120,12 @@ impl Node {
     pub(crate) fn total(&self) -> usize {
         self.total
     }
+    #[inline]
     pub(crate) fn entry(&self, index: usize) -> Entry<'_> {
         let slot = self.slots[index];
         Entry { key: Key::new(slot.order, self.name(slot)), value: &self.data[self.value_range(slot)] }
     }
+    #[inline]
     pub(crate) fn child(&self, index: usize) -> Child {
         Child::decode(&self.data[self.value_range(self.slots[index])])
     }
@@ -153,6 +155,7 @@ impl Node {
     fn name(&self, slot: Slot) -> &[u8] {
         &self.data[slot.at as usize..][..slot.name_len as usize]
     }
+    #[inline]
     fn value_range(&self, slot: Slot) -> Range<usize> {
         let len = self.data[..slot.at as usize].last_chunk().expect("a length precedes the name");
         let start = slot.at as usize + slot.name_len as usize;
@@ -195,6 +198,26 @@ impl Node {
         self.len() <= ENTRIES_MAX && self.bytes + new <= BYTES_MAX + old
     }
 
+    /// How many of these entries can be inserted before the node may need a split, which is at least one.
+    pub(crate) fn count_until_full(&self, entries: &[Entry<'_>]) -> usize {
+        let mut bytes = self.bytes;
+        let fitting = entries.iter().take(ENTRIES_MAX.saturating_sub(self.len())).take_while(|entry| {
+            bytes += ENTRY_BYTES + entry.key.name.len() + entry.value.len();
+            bytes <= BYTES_MAX
+        });
+        entries.len().min(fitting.count() + 1)
+    }
+
+    /// Like `search` for a key that is not before entry `start`, and usually near it. `None` if the key may be beyond this leaf.
+    pub(crate) fn search_from(&self, start: usize, key: Key<'_>) -> Option<Result<usize, usize>> {
+        self.slots.last().filter(|last| key.order < last.order)?;
+        let at = start + self.slots[start..].iter().take_while(|slot| slot.order < key.order).count();
+        Some(match self.slots[at] {
+            slot if slot.order != key.order => Err(at),
+            slot if self.name(slot) == key.name => Ok(at),
+            _ => self.search_among(&self.slots, key),
+        })
+    }
     /// Where the key is in a leaf, or where it belongs.
     pub(crate) fn search(&self, key: Key<'_>) -> Result<usize, usize> {
         // A leaf is rarely in the cache, and each step of the search would wait for a line of its own.
@@ -213,6 +236,11 @@ impl Node {
             return Ok(at);
         }
         slots.binary_search_by(|slot| slot.order.cmp(&key.order).then_with(|| self.name(*slot).cmp(key.name)))
+    }
+    /// The number of leaf entries below the children of a branch that come before `index`.
+    pub(crate) fn count_before(&self, index: usize) -> usize {
+        let sum = |children: Range<usize>| children.map(|at| self.child(at).count).sum::<usize>();
+        if index < self.len() / 2 { sum(0..index) } else { self.total - sum(index..self.len()) }
     }
     /// The child of a branch that holds the leaf entry with this rank (its index among all leaf entries below
     /// the branch), and the rank within that child. The rank after the last entry belongs to the last child.
@@ -245,7 +273,19 @@ impl Node {
         self.total += self.count_of(value);
         self.references += self.count_reference(value);
     }
+    pub(crate) fn insert_all(&mut self, index: usize, entries: &[Entry<'_>]) {
+        if 1 < entries.len() {
+            self.slots.reserve(entries.len());
+            self.data
+                .reserve(entries.iter().map(|it| LENGTH_BYTES + it.key.name.len() + it.value.len()).sum());
+        }
+        entries.iter().zip(index..).for_each(|(entry, at)| self.insert(at, *entry));
+    }
     pub(crate) fn remove(&mut self, indices: Range<usize>) {
+        if 1 < indices.len() && indices.len() == self.len() {
+            *self = Node::new(self.height);
+            return;
+        }
         for index in indices.clone() {
             let Entry { key, value } = self.entry(index);
             let (bytes, count) = (ENTRY_BYTES + key.name.len() + value.len(), self.count_of(value));

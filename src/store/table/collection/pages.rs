@@ -183,7 +183,11 @@ impl Index {
         _ = if 0 < change { self.pages.insert(numbers) } else { self.pages.remove(&numbers) };
         self.created += usize::from(0 < change);
         self.add_bytes(change * page.weight() as i64);
-        self.classify(numbers.0);
+        if 0 < change && !self.owners.contains_key(&numbers.0) {
+            self.orphans.insert(numbers.0);
+        } else if change < 0 && self.orphans.contains(&numbers.0) {
+            self.classify(numbers.0);
+        }
     }
     fn classify(&mut self, id: u64) {
         let is_orphan = !self.owners.contains_key(&id) && self.numbers(id).next().is_some();
@@ -227,9 +231,9 @@ pub(crate) fn step(table: &mut Table) {
 
 #[inline(never)]
 fn free(table: &mut Table, count: usize) {
-    for _ in 0..count {
-        let Some(&id) = table.pages().orphans.first() else { return };
-        let number = table.pages().numbers(id).next().expect("an orphan has a page");
+    let index = table.pages();
+    let pages = index.orphans.iter().flat_map(|id| index.numbers(*id).map(|number| (*id, number)));
+    for (id, number) in Vec::from_iter(pages.take(count)) {
         let address = Address::new(table, id, number);
         table.remove(address.place, &address.key);
     }

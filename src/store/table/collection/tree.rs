@@ -64,11 +64,27 @@ impl<'a> Tree<'a> {
         self.root.total()
     }
     pub fn get(self, key: Key<'_>) -> Option<&'a [u8]> {
+        let leaf = self.leaf_of_key(key);
+        leaf.search(key).ok().map(|index| leaf.entry(index).value)
+    }
+    /// Returns a function like `get` for keys that ascend. It descends only for a key beyond the leaf of the last one.
+    pub fn ascending(self) -> impl FnMut(Key<'_>) -> Option<&'a [u8]> {
+        let (mut leaf, mut index): (&'a Node, usize) = (&EMPTY, 0);
+        move |key| {
+            let position = leaf.search_from(index, key).unwrap_or_else(|| {
+                leaf = self.leaf_of_key(key);
+                leaf.search(key)
+            });
+            index = position.unwrap_or_else(|at| at);
+            position.ok().map(|at| leaf.entry(at).value)
+        }
+    }
+    fn leaf_of_key(self, key: Key<'_>) -> &'a Node {
         let mut node = self.root;
         while !node.is_leaf() {
             node = self.child(node, node.child_of_key(key));
         }
-        node.search(key).ok().map(|index| node.entry(index).value)
+        node
     }
     /// Prefetches the entries whose keys have these `Key::order`s, and the nodes above them, one tree level
     /// at a time. Returns the leaves that probably hold them, unless the root is the only leaf.
@@ -114,7 +130,7 @@ impl<'a> Tree<'a> {
         let (mut node, mut rank) = (self.root, 0);
         while !node.is_leaf() {
             let index = node.child_of_key(key);
-            rank += (0..index).map(|before| node.child(before).count).sum::<usize>();
+            rank += node.count_before(index);
             node = self.child(node, index);
         }
         rank + node.search(key).unwrap_or_else(|index| index)
@@ -136,7 +152,7 @@ impl<'a> Tree<'a> {
         let (mut node, mut start) = (self.root, 0);
         while !node.is_leaf() {
             let index = node.child_of_key(key);
-            start += (0..index).map(|before| node.child(before).count).sum::<usize>();
+            start += node.count_before(index);
             if node.height() == 1 {
                 return start..start + node.child(index).count;
             }

@@ -78,7 +78,7 @@ impl Other {
     #[inline]
     pub(super) fn is_long(&self) -> bool {
         match self {
-            Other::Growing(bytes, key_len) => is_long_string(&bytes[..*key_len], &bytes[*key_len..]),
+            Other::Growing(bytes, key_len, _) => is_long_string(self.key(), &bytes[*key_len..]),
             Other::Hash(Hash { key, kind, fields }) => {
                 matches!(kind, Kind::Hash | Kind::Json | Kind::Versions)
                     && is_long_length(fields.encoded_len())

@@ -43,6 +43,8 @@ pub(super) const USED: u64 = 1 << 8;
 const KEY_LEN: u64 = USED - 1;
 const LOW_BITS: u64 = (1 << 16) - 1;
 const DEADLINE_BYTES: usize = 8;
+/// A rename leaves a longer string in place.
+const COPIED_BYTES_MAX: usize = 4096;
 
 /// A key with its value: one allocation for a string.
 #[derive(Clone)]
@@ -66,8 +68,9 @@ const _: () = assert!(size_of::<Record>() <= 24);
 
 #[derive(Clone)]
 enum Other {
-    /// The key and the string, and the key's length. It has spare capacity, so that repeated appends do not copy it each time.
-    Growing(Vec<u8>, usize),
+    /// The key and the string, and the key's length. It has spare capacity, so that repeated appends do not copy it each time. After a
+    /// rename, the last field has the key.
+    Growing(Vec<u8>, usize, Option<Box<[u8]>>),
     Hash(Hash),
     Collection(Box<[u8]>, Collection),
     Page(Page),
@@ -151,7 +154,7 @@ impl Other {
     #[inline(never)]
     fn key(&self) -> &[u8] {
         match self {
-            Other::Growing(bytes, key_len) => &bytes[..*key_len],
+            Other::Growing(bytes, key_len, key) => key.as_deref().unwrap_or(&bytes[..*key_len]),
             Other::Hash(Hash { key, .. }) | Other::Collection(key, _) => key,
             Other::Page(page) => page.key(),
         }
@@ -159,7 +162,7 @@ impl Other {
     #[inline]
     fn view(&self) -> View<'_> {
         match self {
-            Other::Growing(bytes, key_len) => View::String(&bytes[*key_len..]),
+            Other::Growing(bytes, key_len, _) => View::String(&bytes[*key_len..]),
             Other::Hash(hash) if hash.kind == Kind::Hash => View::Hash(&hash.fields),
             Other::Hash(hash) => View::Object(hash.kind, &hash.fields),
             Other::Collection(_, collection) => View::Collection(collection),
@@ -175,7 +178,7 @@ impl Record {
     #[inline(always)]
     fn of_bytes(mark: u32, key: &[u8], value: &[u8], deadline: Stamp, is_long: bool) -> Record {
         if KEY_LEN <= key.len() as u64 {
-            return Record::other(mark, Other::Growing([key, value].concat(), key.len()), deadline);
+            return Record::other(mark, Other::Growing([key, value].concat(), key.len(), None), deadline);
         }
         let expires = deadline != Stamp::ZERO;
         let flags = if expires { HAS_DEADLINE } else { 0 } | if is_long { LONG } else { 0 };
@@ -248,9 +251,13 @@ impl Record {
     /// The same value and deadline under another key.
     pub fn renamed(mut self, mark: u32, key: &[u8]) -> Record {
         if let View::String(value) = self.view() {
-            return Record::string(mark, key, value, self.deadline());
+            if value.len() <= COPIED_BYTES_MAX || COPIED_BYTES_MAX < self.key().len() {
+                return Record::string(mark, key, value, self.deadline());
+            }
+            self.string_mut();
         }
         match self.other_mut() {
+            Some(Other::Growing(_, _, own)) => *own = Some(key.into()),
             Some(Other::Hash(Hash { key: own, .. }) | Other::Collection(own, _)) => *own = key.into(),
             _ => unreachable!("no command can name a page"),
         }
@@ -414,9 +421,9 @@ impl Record {
         let Value::Other(other) = &self.value else { return 0 };
         let (blocks, logical) = match &other.0 {
             // A stub's weight includes its cold value.
-            Other::Growing(bytes, key_len) => (
-                block(bytes.capacity()),
-                if self.is_cold() { *key_len + long::STUB_BYTES } else { bytes.len() },
+            Other::Growing(bytes, key_len, key) => (
+                block(bytes.capacity()) + key.as_ref().map_or(0, |key| block(key.len())),
+                other.0.key().len() + if self.is_cold() { long::STUB_BYTES } else { bytes.len() - key_len },
             ),
             Other::Hash(Hash { key, fields, .. }) => {
                 (block(key.len()) + fields.allocated_bytes(), key.len() + fields.weight() as usize)
@@ -501,8 +508,7 @@ impl Record {
         let old = std::mem::replace(self, Record::string(self.mark(), key, value, deadline));
         (!matches!(old.raw_view(), View::String(_))).then_some(old)
     }
-    /// Returns a buffer with the key followed by the string, and the key's length. `None` if the record is
-    /// not a string.
+    /// Returns a buffer that ends with the string, and where the string begins. `None` if the record is not a string.
     pub fn string_mut(&mut self) -> Option<(&mut Vec<u8>, usize)> {
         assert!(!self.is_cold(), "the value was not loaded");
         let deadline = self.deadline();
@@ -510,9 +516,9 @@ impl Record {
             let (range, mut bytes) =
                 (Record::string_range(self.header, bytes), std::mem::take(bytes).into_vec());
             bytes.truncate(range.end);
-            *self = Record::other(self.mark(), Other::Growing(bytes, range.start), deadline);
+            *self = Record::other(self.mark(), Other::Growing(bytes, range.start, None), deadline);
         }
-        if let Other::Growing(bytes, key_len) = self.other_mut()? { Some((bytes, *key_len)) } else { None }
+        if let Other::Growing(bytes, key_len, _) = self.other_mut()? { Some((bytes, *key_len)) } else { None }
     }
     #[inline]
     pub fn fields_mut(&mut self) -> Option<&mut Fields> {
@@ -549,6 +555,20 @@ mod tests {
         assert!(matches!(record.clone().renamed(1, b"k").view(), View::String(b"abc")));
         assert!(record.set_string(b"key", b"xyz", Stamp::ZERO).is_none());
         assert!(matches!(record.view(), View::String(b"xyz")));
+    }
+
+    #[test]
+    fn a_rename_leaves_a_long_string_in_place() {
+        let value = vec![b'v'; 2 * COPIED_BYTES_MAX];
+        let mut record = Record::string(9, b"key", &value, Stamp(5)).renamed(1, b"a longer key");
+        let place = record.string_mut().unwrap().0.as_ptr();
+        let mut record = record.renamed(2, b"k");
+        assert_eq!(record.string_mut().unwrap().0.as_ptr(), place);
+        let plain = Record::string(2, b"k", &value, Stamp(5));
+        let facts = |it: &Record| {
+            (it.key().to_vec(), it.mark(), it.deadline(), it.lengths(), it.summary(), it.value_digest())
+        };
+        assert_eq!(facts(&record), facts(&plain));
     }
 
     #[test]

@@ -18,7 +18,12 @@ use crate::table::record::Record;
 use quorate_core::base::Stamp;
 use quorate_resp::blob::{Reference, is_reference};
 use quorate_resp::events::Class;
+use smallvec::SmallVec;
 use std::ops::Range;
+use std::slice;
+
+/// How many entries of a long sequence are gathered at a time.
+const RUN_MAX: usize = 8 * ENTRIES_MAX;
 
 /// Changes the collection at a key. The first change creates the key, and only `finish` and `clear` delete
 /// it.
@@ -31,7 +36,7 @@ pub(crate) struct Editor<'a> {
     /// The amount that the next update of the key's record must add to its `page_bytes`. That update also
     /// raises its `longest` to `longest`.
     page_growth: i64,
-    /// The length of the key name or value that was inserted last, whichever is longer.
+    /// The length of the longest name or value that the last change has inserted.
     longest: usize,
 }
 
@@ -50,7 +55,7 @@ enum Target<'k> {
 
 /// A change of a leaf.
 enum Splice<'e> {
-    Insert(usize, Entry<'e>),
+    Insert(usize, &'e [Entry<'e>]),
     Replace(usize, Entry<'e>),
     Remove(Range<usize>),
 }
@@ -137,9 +142,46 @@ impl<'a> Editor<'a> {
         let (entry, mut is_new) = (Entry { key, value }, false);
         self.edit(tree, Target::Key(key), |_, position| {
             is_new = position.is_err();
-            Some(position.map_or_else(|at| Splice::Insert(at, entry), |at| Splice::Replace(at, entry)))
+            Some(match position {
+                Ok(at) => Splice::Replace(at, entry),
+                Err(at) => Splice::Insert(at, slice::from_ref(&entry)),
+            })
         });
         is_new
+    }
+    /// Gives the same tree as a `put` of each entry. Ascending keys after the tree's last key need only one descent for each leaf.
+    pub fn put_all<'e>(&mut self, tree: usize, entries: impl Iterator<Item = Entry<'e>>) {
+        in_runs(entries, |mut rest| {
+            let last = self.read().tree(tree).iter().next_back();
+            let last = last.map(|entry| (entry.key.order, entry.key.name.to_vec()));
+            let mut greatest = last.as_ref().map(|(order, name)| Key::new(*order, name));
+            while let Some(first) = rest.first() {
+                let mut count = 1;
+                if greatest < Some(first.key) {
+                    count += rest.windows(2).take_while(|pair| pair[0].key < pair[1].key).count();
+                    self.append(tree, &rest[..count]);
+                    greatest = Some(rest[count - 1].key);
+                } else {
+                    self.put(tree, first.key, first.value);
+                }
+                rest = &rest[count..];
+            }
+        });
+    }
+    /// Adds values to the end of a tree without keys.
+    pub fn push_all<'e>(&mut self, tree: usize, values: impl Iterator<Item = &'e [u8]>) {
+        in_runs(values.map(|value| Entry { key: Key::default(), value }), |run| self.append(tree, run));
+    }
+    /// Each step ends with the entry that overfills the last leaf, so the leaves are split as if the entries came one by one.
+    fn append(&mut self, tree: usize, mut entries: &[Entry<'_>]) {
+        // A resize follows insertions only one at a time.
+        let most = if self.state.local.source.is_some() { 1 } else { usize::MAX };
+        while !entries.is_empty() {
+            self.edit(tree, Target::Rank(self.read().tree(tree).len()), |leaf, position| {
+                let run = entries.split_off(..leaf.count_until_full(entries).min(most))?;
+                Some(Splice::Insert(position.ok()?, run))
+            });
+        }
     }
     /// Like `put`, but skips the descent if `leaf`, a page of this tree, holds the key and has space.
     pub fn put_near(&mut self, leaf: Option<Address>, tree: usize, key: Key<'_>, value: &[u8]) {
@@ -159,12 +201,23 @@ impl<'a> Editor<'a> {
     }
     /// Inserts an entry unless its key exists. Returns whether it did.
     pub fn add(&mut self, tree: usize, key: Key<'_>, value: &[u8]) -> bool {
-        let entry = Entry { key, value };
+        let entry = &[Entry { key, value }];
         self.edit(tree, Target::Key(key), |_, position| position.err().map(|at| Splice::Insert(at, entry)))
     }
     /// Returns whether the key existed.
     pub fn remove(&mut self, tree: usize, key: Key<'_>) -> bool {
         self.edit(tree, Target::Key(key), |_, position| position.ok().map(|at| Splice::Remove(at..at + 1)))
+    }
+    /// Removes the keys that exist. Keys that are neighbours in a leaf go at once, so the tree can differ from that of a `remove` of each.
+    pub fn remove_all<'k>(&mut self, tree: usize, keys: impl Iterator<Item = Key<'k>>) {
+        let mut keys = keys.peekable();
+        while let Some(first) = keys.next() {
+            self.edit(tree, Target::Key(first), |leaf, position| {
+                let start = position.ok()?;
+                let is_next = |at: &usize| keys.next_if(|key| *key == leaf.entry(*at).key).is_some();
+                Some(Splice::Remove(start..start + 1 + (start + 1..leaf.len()).take_while(is_next).count()))
+            });
+        }
     }
     /// Removes the entries with these ranks, as far as they exist, a leaf at a time.
     pub fn remove_range(&mut self, tree: usize, ranks: Range<usize>) {
@@ -180,7 +233,7 @@ impl<'a> Editor<'a> {
     }
     /// Inserts a value into a tree without keys. The rank is at most the tree's length.
     pub fn insert_at(&mut self, tree: usize, rank: usize, value: &[u8]) {
-        let entry = Entry { key: Key::default(), value };
+        let entry = &[Entry { key: Key::default(), value }];
         self.edit(tree, Target::Rank(rank), |_, position| Some(Splice::Insert(position.ok()?, entry)));
     }
     /// Replaces a value in a tree without keys. The rank is below the tree's length.
@@ -300,21 +353,22 @@ impl<'a> Editor<'a> {
 
     fn splice(&mut self, at: At, splice: Splice<'_>) -> Changed {
         let (removed, inserted) = match &splice {
-            Splice::Insert(index, entry) => (*index..*index, Some(*entry)),
-            Splice::Replace(index, entry) => (*index..*index + 1, Some(*entry)),
-            Splice::Remove(indices) => (indices.clone(), None),
+            Splice::Insert(index, entries) => (*index..*index, *entries),
+            Splice::Replace(index, entry) => (*index..*index + 1, slice::from_ref(entry)),
+            Splice::Remove(indices) => (indices.clone(), &[][..]),
         };
-        if let Some(Entry { key, value }) = inserted {
-            self.longest = key.name.len().max(value.len());
+        self.longest =
+            inserted.iter().map(|it| it.key.name.len().max(it.value.len())).max().unwrap_or(self.longest);
+        for Entry { value, .. } in inserted.iter().filter(|entry| is_reference(entry.value)) {
             self.state.table.blobs_mut().count_values(Reference::parse(value).into_iter(), 1);
         }
         let (changed, released) = self.write(at, |leaf| {
-            let values = removed.map(|index| leaf.entry(index).value);
+            let values = removed.take_while(|_| leaf.has_references()).map(|index| leaf.entry(index).value);
             let released: Vec<Vec<u8>> = values.filter(|v| is_reference(v)).map(<[u8]>::to_vec).collect();
             let grown = match splice {
-                Splice::Insert(index, entry) => {
-                    leaf.insert(index, entry);
-                    index
+                Splice::Insert(index, entries) => {
+                    leaf.insert_all(index, entries);
+                    index + entries.len() - 1
                 }
                 Splice::Replace(index, entry) => {
                     leaf.replace(index, entry);
@@ -477,11 +531,67 @@ impl<'a> Editor<'a> {
     }
 }
 
+/// Passes the entries on in slices of bounded length.
+fn in_runs<'e>(mut entries: impl Iterator<Item = Entry<'e>>, mut take: impl FnMut(&[Entry<'e>])) {
+    let mut run = SmallVec::<[Entry<'e>; 4]>::new();
+    loop {
+        run.extend(entries.by_ref().take(RUN_MAX));
+        take(&run);
+        if run.len() < RUN_MAX {
+            return;
+        }
+        run.clear();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{HashKey, Keyspace, Options};
     use quorate_core::base::{GROUP_ONE, Prng};
+
+    /// The digest of a store after `edit`.
+    fn digest_after(kind: Type, edit: impl FnOnce(&mut Editor<'_>)) -> String {
+        let mut keyspace = Keyspace::new(Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits: 4 });
+        edit(&mut Editor::open(&mut keyspace.state, b"h", kind).unwrap());
+        let table = &mut keyspace.state.table;
+        table.check();
+        table.begin_digest();
+        format!("{:?}", table.digest_step(usize::MAX).unwrap())
+    }
+
+    #[test]
+    fn entries_in_runs_give_the_same_pages_as_one_by_one() {
+        let prng = &mut Prng::from_seed(1);
+        let entries = Vec::from_iter((0..20_000).map(|at| {
+            let order = if prng.below(300) == 0 { prng.below(at + 1) } else { at };
+            (order, vec![at as u8; if prng.below(500) == 0 { 9000 } else { prng.below(90) as usize }])
+        }));
+        let all = || entries.iter().map(|(order, value)| Entry { key: Key::new(*order, b"name"), value });
+        assert_eq!(
+            digest_after(Type::Hash, |hash| hash.put_all(0, all())),
+            digest_after(Type::Hash, |hash| all().for_each(|it| _ = hash.put(0, it.key, it.value)))
+        );
+        assert_eq!(
+            digest_after(Type::List, |list| list.push_all(0, all().map(|it| it.value))),
+            digest_after(Type::List, |list| all()
+                .zip(0..)
+                .for_each(|(it, at)| list.insert_at(0, at, it.value)))
+        );
+    }
+
+    #[test]
+    fn removing_many_keys_leaves_exactly_the_others() {
+        digest_after(Type::Set, |set| {
+            let keys = |orders: Range<u64>| orders.map(|order| Key::new(order, b"name"));
+            let is_removed = |key: &Key<'_>| key.order % 1000 < 700 || key.order.is_multiple_of(7);
+            set.put_all(0, keys(10..30_000).map(|key| Entry { key, value: b"" }));
+            set.remove_all(0, keys(0..31_000).filter(is_removed));
+            assert!(
+                set.read().tree(0).iter().map(|it| it.key).eq(keys(10..30_000).filter(|it| !is_removed(it)))
+            );
+        });
+    }
 
     #[test]
     fn a_leaf_hint_changes_no_byte_even_if_it_is_outdated() {

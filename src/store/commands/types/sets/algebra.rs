@@ -320,12 +320,13 @@ fn intersection<'s>(
 ) -> Vec<(Key<'s>, f64)> {
     // For each key, the rank in `first` of the member that was last found there, and its score.
     let mut found = vec![(usize::MAX, 0.0); 1 + others.len()];
+    let mut lookups = Vec::from_iter(others.iter().map(|other| other.members.ascending()));
     let common = first.scored().enumerate().filter_map(|(rank, (key, mut score))| {
-        for other in others {
+        for (other, get) in others.iter().zip(&mut lookups) {
             effort.members += 1;
             if found[other.id].0 != rank {
                 effort.name_bytes += key.name.len();
-                found[other.id] = (rank, score_of(other.members.get(key)?));
+                found[other.id] = (rank, score_of(get(key)?));
             }
             score = aggregate.apply(score, other.weight * found[other.id].1);
         }
@@ -352,7 +353,8 @@ fn difference<'s>(first: Part<'s>, others: &[Part<'s>], effort: &mut Effort) -> 
             let rank_of = |key: Key<'s>| members.binary_search_by_key(&key, |member| member.0).ok();
             other.members.range(other.ranks()).filter_map(|entry| rank_of(entry.key)).for_each(remove);
         } else {
-            (0..members.len()).filter(|rank| other.members.get(members[*rank].0).is_some()).for_each(remove);
+            let mut get = other.members.ascending();
+            (0..members.len()).filter(|rank| get(members[*rank].0).is_some()).for_each(remove);
         }
     }
     members.into_iter().zip(is_kept).filter_map(|(member, is_kept)| is_kept.then_some(member)).collect()

@@ -8,7 +8,7 @@ use crate::commands::types::collection::editor::Editor;
 use crate::commands::types::sorted_sets;
 use crate::commands::work;
 use crate::error::{CommandError, Outcome};
-use crate::table::collection::{Collection, Key, Type};
+use crate::table::collection::{Collection, Entry, Key, Type};
 use crate::table::record::{Record, View};
 use quorate_core::base::level;
 use quorate_resp::events::Class;
@@ -138,9 +138,10 @@ pub(crate) fn store(
     loop {
         has_more = has_more && next_batch(editor.state, old.as_ref(), &mut batch);
         match kind {
-            Type::Set => {
-                batch.iter().for_each(|(name, _)| _ = editor.add(super::MEMBERS, Key::hashed(name), &[]))
-            }
+            Type::Set => editor.put_all(
+                super::MEMBERS,
+                batch.iter().map(|(name, _)| Entry { key: Key::hashed(name), value: &[] }),
+            ),
             _ => sorted_sets::put_all(&mut editor, &mut batch),
         }
         if !has_more {

@@ -16,7 +16,8 @@ use super::strings::next;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::error::{CommandError, Outcome};
-use crate::table::collection::{self, Key, Reader, Type};
+use crate::table::collection::{self, Entry, Key, Reader, Type};
+use quorate_core::base::level;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use quorate_resp::events::Class;
@@ -72,14 +73,21 @@ fn put(set: &mut Editor<'_>, member: Key<'_>, score: f64) {
 }
 
 /// Adds members that the set lacks.
-pub(super) fn put_all(set: &mut Editor<'_>, members: &mut Members) {
-    if !super::collection::sorts(members.len(), set.state.level) {
+pub(crate) fn put_all(set: &mut Editor<'_>, members: &mut Members) {
+    if set.state.level < level::V6 {
         return members.iter().for_each(|(name, score)| put(set, Key::hashed(name), score));
     }
     members.sort_by_hash();
-    members.iter().for_each(|(name, score)| _ = set.put(MEMBERS, Key::hashed(name), &score::encode(score)));
+    let scores = Vec::from_iter(members.iter().map(|(_, score)| score::encode(score)));
+    set.put_all(
+        MEMBERS,
+        members.iter().zip(&scores).map(|((name, _), value)| Entry { key: Key::hashed(name), value }),
+    );
     members.sort_by_score();
-    members.iter().for_each(|(name, score)| _ = set.add(SCORES, score_key(score, name), &[]));
+    set.put_all(
+        SCORES,
+        members.iter().map(|(name, score)| Entry { key: score_key(score, name), value: &[] }),
+    );
 }
 
 /// Removes the members with these ranks. There is at least one.
@@ -96,8 +104,10 @@ fn remove_ranks(mut set: Editor<'_>, ranks: Range<usize>, event: &'static str) {
             });
             if super::collection::sorts(batch.len(), set.state.level) {
                 batch.sort_by_hash();
+                set.remove_all(MEMBERS, batch.iter().map(|(member, _)| Key::hashed(member)));
+            } else {
+                batch.iter().for_each(|(member, _)| _ = set.remove(MEMBERS, Key::hashed(member)));
             }
-            batch.iter().for_each(|(member, _)| _ = set.remove(MEMBERS, Key::hashed(member)));
         }
         set.remove_range(SCORES, ranks);
     }

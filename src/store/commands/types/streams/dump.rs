@@ -6,6 +6,8 @@ use crate::commands::state::State;
 use crate::error::Outcome;
 use crate::table::collection::Reader;
 use quorate_resp::rdb::{self, Counters, Piece, write};
+use smallvec::SmallVec;
+use std::borrow::Cow;
 
 /// The cap on imported counters. It leaves space for commands to increase them and to return them as signed
 /// integers.
@@ -13,16 +15,17 @@ const COUNT_MAX: u64 = 1 << 62;
 
 /// Encodes the entries from index `rank` on, until `out` has `bytes` bytes. Returns the next index and the
 /// number of RDB nodes written. `load` gives the bytes of a stored value.
-pub(crate) fn encode_entries(
-    reader: Reader<'_>,
+pub(crate) fn encode_entries<'a>(
+    reader: Reader<'a>,
     (mut rank, bytes): (usize, usize),
-    load: &dyn Fn(&[u8]) -> Vec<u8>,
+    load: &dyn Fn(&'a [u8]) -> Cow<'a, [u8]>,
     out: &mut write::Value,
 ) -> (usize, u64) {
     let stream = Stream::of(reader);
     let entries = stream.entries().range(rank..stream.len()).inspect(|_| rank += 1);
-    let mut entries = entries.map(|entry| (id_of(entry).0, stream.words(entry).map(load).collect()));
-    let nodes = out.stream_nodes(&mut entries, bytes);
+    let entries =
+        entries.map(|entry| (id_of(entry).0, SmallVec::<[_; 8]>::from_iter(stream.words(entry).map(load))));
+    let nodes = out.stream_nodes(entries, bytes);
     (rank, nodes)
 }
 
@@ -67,12 +70,12 @@ pub(crate) fn merge(state: &mut State, key: &[u8], piece: &Piece) -> Outcome {
     let (now, last, len) = (writer.now(), writer.read().meta.last, writer.read().len() as u64);
     match piece {
         Piece::Entries(entries) => {
-            for (id, words) in entries {
-                if Id(*id) <= last {
-                    writer.remove_entries(Id(*id), Id(*id));
-                }
+            let (repeated, new) = entries.split_at(entries.partition_point(|(id, _)| Id(*id) <= last));
+            for (id, words) in repeated {
+                writer.remove_entries(Id(*id), Id(*id));
                 writer.put_entry(Id(*id), words.iter().map(Vec::as_slice));
             }
+            writer.put_entries(new);
         }
         Piece::Counters(counters) => writer.change_meta(|meta| {
             meta.last = last.max(Id(counters.last));

@@ -25,12 +25,14 @@ use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::types::collection::editor::Editor;
 use crate::commands::types::collection::pass::{self, Span, Subject};
+use crate::commands::types::collection::sorts;
 use crate::commands::work;
 use crate::error::CommandError;
 use crate::table::collection::{Entry, Key, Reader, Tree, Type};
 use quorate_resp::batch::Args;
 use quorate_resp::blob::is_reference;
 use quorate_resp::events::Class;
+use quorate_resp::rdb;
 use std::ops::Range;
 
 pub(super) const ENTRIES: usize = 0;
@@ -186,6 +188,21 @@ pub(super) fn write_entries(
 ) {
     let span = Span { tree: ENTRIES, ranks, is_reversed };
     write_each(state, (key, span), reply, |stream, entry, reply| stream.write_entry(entry, reply));
+}
+
+/// Appends the value of a packed entry to `out`. Returns false if the entry must be spread instead.
+fn pack<'a>(items: impl Iterator<Item = &'a [u8]> + Clone, out: &mut Vec<u8>) -> bool {
+    let bytes = 1 + items.clone().map(|item| 4 + item.len()).sum::<usize>();
+    if PACKED_BYTES_MAX < bytes || items.clone().any(is_reference) {
+        return false;
+    }
+    out.reserve(bytes);
+    out.push(PACKED);
+    for item in items {
+        out.extend_from_slice(&(item.len() as u32).to_be_bytes());
+        out.extend_from_slice(item);
+    }
+    true
 }
 
 fn unpack(mut packed: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
@@ -459,14 +476,8 @@ impl<'s> Writer<'s> {
     /// The stream must have no entry with this id.
     pub fn put_entry<'a>(&mut self, id: Id, items: impl Iterator<Item = &'a [u8]> + Clone) {
         let sequence = id.sequence().to_be_bytes();
-        let bytes = 1 + items.clone().map(|item| 4 + item.len()).sum::<usize>();
-        if bytes <= PACKED_BYTES_MAX && !items.clone().any(is_reference) {
-            let mut packed = Vec::with_capacity(bytes);
-            packed.push(PACKED);
-            for item in items {
-                packed.extend_from_slice(&(item.len() as u32).to_be_bytes());
-                packed.extend_from_slice(item);
-            }
+        let mut packed = Vec::new();
+        if pack(items.clone(), &mut packed) {
             self.editor.put(ENTRIES, Key::new(id.ms(), &sequence), &packed);
             return;
         }
@@ -475,6 +486,25 @@ impl<'s> Writer<'s> {
             let name = [&sequence[..], &index.to_be_bytes()].concat();
             self.editor.put(ITEMS, Key::new(id.ms(), &name), item);
         }
+    }
+    /// Like `put_entry` for each entry.
+    pub fn put_entries(&mut self, entries: &[rdb::Entry]) {
+        let (mut packed, mut places) = (Vec::new(), Vec::with_capacity(entries.len()));
+        let are_packed = entries.iter().all(|(id, items)| {
+            let start = packed.len();
+            let is_packed = pack(items.iter().map(Vec::as_slice), &mut packed);
+            places.push((Id(*id).ms(), Id(*id).sequence().to_be_bytes(), start..packed.len()));
+            is_packed
+        });
+        if !are_packed {
+            return entries
+                .iter()
+                .for_each(|(id, items)| self.put_entry(Id(*id), items.iter().map(Vec::as_slice)));
+        }
+        let entries = places
+            .iter()
+            .map(|(ms, name, at)| Entry { key: Key::new(*ms, name), value: &packed[at.clone()] });
+        self.editor.put_all(ENTRIES, entries);
     }
     /// Removes the entries from `first` to `last`, and returns how many there were.
     pub fn remove_entries(&mut self, first: Id, last: Id) -> usize {
@@ -533,10 +563,14 @@ impl<'s> Writer<'s> {
     pub fn remove_consumer(&mut self, group: Group, consumer: Consumer<'_>) -> usize {
         let count = self.read().owned(group, consumer, (Id::MIN, Id::MAX)).len();
         for _ in (0..count).step_by(REMOVED_AT_ONCE) {
-            for id in
-                Vec::from_iter(self.read().owned(group, consumer, (Id::MIN, Id::MAX)).take(REMOVED_AT_ONCE))
-            {
-                self.remove_pending(group, id);
+            let ids =
+                Vec::from_iter(self.read().owned(group, consumer, (Id::MIN, Id::MAX)).take(REMOVED_AT_ONCE));
+            if sorts(count, self.editor.state.level) {
+                let names = Vec::from_iter(ids.into_iter().map(|id| owned_name(consumer.number, id)));
+                self.editor.remove_all(OWNED, names.iter().map(|name| Key::new(group.number, name)));
+                self.editor.remove_all(PENDING, names.iter().map(|name| Key::new(group.number, &name[8..])));
+            } else {
+                ids.into_iter().for_each(|id| _ = self.remove_pending(group, id));
             }
         }
         self.editor.remove(CONSUMERS, Key::new(group.number, consumer.name));

@@ -98,10 +98,11 @@ pub(super) fn list(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
 
 fn summarize(state: &mut State, key: &[u8], name: &[u8], reply: &mut Reply<'_>) -> Outcome {
     let (stream, group) = find_group(state, key, name)?;
-    let all = || stream.pending(group, ALL);
+    let mut all = stream.pending(group, ALL);
     reply.array(4);
-    reply.count(all().len());
-    for pending in [all().next(), all().next_back()] {
+    reply.count(all.len());
+    let first = all.next();
+    for pending in [first, { all }.next_back().or(first)] {
         match pending {
             Some(pending) => pending.id.write(reply),
             None => reply.null(),
