@@ -159,6 +159,18 @@ class Suites(unittest.TestCase):
         self.assertEqual(done.returncode, 0, done.stderr)
         self.assertRegex(done.stdout, r"(?s)## detectors\n.*cusum.*## accuracy\n\nnot measured: needs the Python package")
 
+    def test_a_family_of_the_survey_is_timed_beside_redis(self) -> None:
+        done = measure("--smoke", "--rounds", "1", "--only", "survey-lists")
+        self.assertRegex(done.stdout, r"\| Lists \| \d+ \| [\d.]+ \| [\d.]+ \| [\d.]+ \|", done.stderr)
+
+    def test_the_survey_misses_its_target_with_one_item_that_grows_or_costs_far_more(self) -> None:
+        def item(small: float, large: float, redis_large: float) -> Report:
+            return {"small": {"quorate": small, "redis": 1}, "large": {"quorate": large, "redis": redis_large}}
+
+        items = {"slow": item(4, 4, 1), "linear": item(2, 200, 100), "costly": item(9, 1, 1), "growing": item(0.2, 2, 1)}
+        missed = SECTIONS["survey"].missed({"family": [{"items": items}]})
+        self.assertEqual([line.split()[1] for line in missed], ["costly", "growing"])
+
     def test_a_running_server_gets_the_same_load(self) -> None:
         setup = Setup(Path(os.environ["QUORATE"]), {}, Path(tempfile.gettempdir()), is_smoke=True, soak_minutes=1)
         with sandbox(setup.data_dir) as box:

@@ -33,6 +33,7 @@ from . import (
 from .model import ROOT, MeasureError, Section, Setup, progress
 from .runner import Result
 from .sections import FULL_LOAD, OVERVIEW, PEERS, ROWS, SECTIONS
+from .survey.section import FAMILIES, SURVEY
 
 FORMAT = "quorate measurements 1"
 # Each has `add_arguments(parser)` and `sections(args)`.
@@ -53,7 +54,7 @@ def _page_parser() -> argparse.ArgumentParser:
     epilog += f"\n\nother suites, each with its own --help (measure SUITE ...):\n  {' '.join(SUITES)}"
     parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("--only", nargs="+", choices=[*SECTIONS, *ROWS], metavar="SECTION", help="only these sections, or these rows of the overview")
+    add("--only", nargs="+", choices=[*SECTIONS, *ROWS, *FAMILIES], metavar="SECTION", help="only these sections, rows of the overview, or families of the survey")
     add("--skip", nargs="+", choices=list(SECTIONS), default=[], metavar="SECTION", help="all but these sections")
     add(
         "--write",
@@ -123,6 +124,8 @@ def _selected(args: argparse.Namespace) -> list[Section]:
     sections = [section for name, section in SECTIONS.items() if name in names]
     if OVERVIEW.name not in names and (rows := [case for name, case in ROWS.items() if name in names]):
         sections.insert(0, dataclasses.replace(OVERVIEW, cases=rows))
+    if SURVEY.name not in names and (families := [case for name, case in FAMILIES.items() if name in names]):
+        sections.append(dataclasses.replace(SURVEY, cases=families))
     return [section for section in sections if section.name not in args.skip]
 
 

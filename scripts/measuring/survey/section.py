@@ -181,3 +181,4 @@ SURVEY = Section(
     _table,
     missed=_missed,
 )
+FAMILIES = {case.name: case for case in SURVEY.cases}

@@ -136,17 +136,17 @@ def removal(survey: Survey) -> None:
             survey.time(command.partition(" k")[0], server, partial(_run_to_calm, server, command), rounds=1)
 
 
-def _expire(survey: Survey, server: Server, name: str, content: list[Line], deadline: str) -> None:
-    empty = server.number("memory", "used_memory")
+def _expire(survey: Survey, server: Server, name: str, content: list[Line], deadline: str, size: str) -> None:
+    """The reply to the command `size` falls as the content is freed."""
     server.fill(content)
     due = time.time() + 0.5 + 3e-5 * survey.size
     server.fill(deadline.format(at=at, due=int(due * 1000)) for at in range(survey.size))
-    freed_below = empty + (server.number("memory", "used_memory") - empty) / 2
+    freed_below = server.client.call(*size.split()) / 2
     time.sleep(max(0, due - time.time() - 0.05))
 
     def await_freed() -> None:
         time.sleep(0.1)
-        wait_for(f"{server.side} to free the {name}", lambda: server.number("memory", "used_memory") <= freed_below or None)
+        wait_for(f"{server.side} to free the {name}", lambda: server.client.call(*size.split()) <= freed_below or None)
         server.await_calm()
 
     survey.time(name, server, await_freed, survey.size, rounds=1)
@@ -155,8 +155,9 @@ def _expire(survey: Survey, server: Server, name: str, content: list[Line], dead
 def expiry(survey: Survey) -> None:
     """The CPU time for each key or field, from when all are due until their memory is free."""
     for server in survey.servers:
-        _expire(survey, server, "keys", batches("MSET", survey.size, lambda at: (f"k:{at}", at)), "PEXPIREAT k:{at} {due}")
-        _expire(survey, server, "fields", [*batches("HSET h", survey.size, lambda at: (at, at)), "HSET h stays 1"], "HPEXPIREAT h {due} FIELDS 1 {at}")
+        _expire(survey, server, "keys", batches("MSET", survey.size, lambda at: (f"k:{at}", at)), "PEXPIREAT k:{at} {due}", "DBSIZE")
+        fields: list[Line] = [*batches("HSET h", survey.size, lambda at: (at, at)), "HSET h stays 1"]
+        _expire(survey, server, "fields", fields, "HPEXPIREAT h {due} FIELDS 1 {at}", "MEMORY USAGE h")
 
 
 def _connect(port: int, count: int, command: str, tls: ssl.SSLContext | None = None) -> None:
