@@ -292,13 +292,14 @@ impl<R: Read> Frames<R> {
     }
 
     fn next(&mut self) -> Result<(u8, Vec<u8>), Failure> {
-        let (mut frame, mut checksum) = (vec![0; 5], [0; 32]);
-        self.fill(&mut frame)?;
-        let length = u32::from_le_bytes(*frame.last_chunk().expect("it has five bytes")) as usize;
+        let (mut header, mut checksum) = ([0; 5], [0; 32]);
+        self.fill(&mut header)?;
+        let length = u32::from_le_bytes(*header.last_chunk().expect("it has five bytes")) as usize;
         if PAYLOAD_BYTES_MAX < length {
             return Err(self.damaged("a frame has an invalid length"));
         }
-        frame.resize(5 + length, 0);
+        let mut frame = vec![0; 5 + length];
+        frame[..5].copy_from_slice(&header);
         self.fill(&mut frame[5..])?;
         self.fill(&mut checksum)?;
         let after = self.at.after(&frame);
