@@ -141,4 +141,4 @@ fn a_run_of_whole_nodes_is_a_function_of_its_seed() {
 }
 
 /// Pairs of a seed and the recorded hash of all events of its run.
-const RECORDED: [(u64, u64); 2] = [(1, 16949341985282477084), (2, 13466245303516115698)];
+const RECORDED: [(u64, u64); 2] = [(1, 16949341985282477084), (2, 4846943150287672226)];

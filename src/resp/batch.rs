@@ -346,7 +346,10 @@ impl<'a> Frame<'a> {
         let Frame { opcode, flags, count, args } = *self;
         match Op::from_u8(opcode) {
             Some(op) => Some(Command { op, flags, count, args }),
-            None => Some(Command { op: self.code().op()?, flags, count: count & 0xff, args }),
+            None => {
+                std::hint::cold_path();
+                Some(Command { op: self.code().op()?, flags, count: count & 0xff, args })
+            }
         }
     }
     /// Like `command`, but also `None` for an opcode above the feature level, because an older replica of the

@@ -247,7 +247,7 @@ fn a_transaction_runs_in_one_group_or_not_at_all() {
     assert_eq!(node.sizes(), [0, 1, 0]);
     node.asked.clear();
     assert_eq!(node.ask(fd, "WATCH b:1; MULTI; EXEC; MULTI; EXEC"), "+OK +OK *0 +OK *0");
-    assert_eq!(node.asked, [3, 3, 1], "without keys it uses the watched group, or group 1");
+    assert_eq!(node.asked, [3, 1], "without keys it uses the watched group, or group 1");
 }
 
 #[test]

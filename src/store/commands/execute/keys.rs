@@ -176,7 +176,7 @@ pub(crate) fn memory(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_
             std::array::from_fn(|tree| Reader::new(&state.table, collection).tree(tree).len());
         for (tree, len) in lens.into_iter().enumerate() {
             let (seen, mut large) = (len.clamp(1, samples), 0);
-            let sampled = if state.table.blobs().records() == 0 { 0 } else { len.min(seen) };
+            let sampled = if state.table.blobs().has_chunks() { len.min(seen) } else { 0 };
             pass::scan(state, Subject::Key(key), Span::forward(tree, 0..sampled), |_, entry| {
                 large += Reference::parse(entry.value).map_or(0, Reference::len);
                 true

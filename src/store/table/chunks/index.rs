@@ -92,6 +92,9 @@ impl Index {
     pub fn records(&self) -> usize {
         self.records
     }
+    pub fn has_chunks(&self) -> bool {
+        !self.chunks.is_empty()
+    }
     pub fn expiring(&self) -> usize {
         self.expiring
     }
