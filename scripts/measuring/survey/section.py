@@ -54,14 +54,14 @@ def _beside_redis(setup: Setup) -> Iterator[tuple[Sandbox, ExitStack, Server]]:
         yield box, stack, Server("redis", redis.child, redis.port, stack)
 
 
-def _surveyed(setup: Setup, servers: Sequence[Server], family: Family, only_large: bool = False) -> Report:
+def _surveyed(setup: Setup, servers: Sequence[Server], family: Family, labels: Sequence[str] = ("small", "large")) -> Report:
     for server in servers:
         server.await_calm()
         server.idle_rate = server.rate(0.1 if setup.is_smoke else 1)
     items: dict[str, dict[str, dict[str, float]]] = {}
     sizes = dict(zip(("small", "large"), SMOKE_SIZES if setup.is_smoke else SIZES, strict=True))
-    for label, size in list(sizes.items())[only_large:]:
-        survey = Survey(setup, servers, size, label == "large")
+    for label in labels:
+        survey = Survey(setup, servers, sizes[label], label == "large")
         survey.fill(["FLUSHALL"])
         family(survey)
         for name, costs in survey.costs.items():
@@ -74,11 +74,12 @@ def _on_one_node(setup: Setup, title: str) -> Report:
         cluster = Cluster(setup, box, size=1)
         node = Server("quorate", cluster.nodes[0].child, cluster.nodes[0].port, stack)
         family = (PIPELINES | WITHOUT_REDIS | ONLY_LARGE).get(title, lambda survey: situations.tools(survey, box, cluster))
-        return _surveyed(setup, [node] if title in WITHOUT_REDIS else [node, redis], family, title not in PIPELINES | WITHOUT_REDIS)
+        labels = ("small", "large") if title in PIPELINES | WITHOUT_REDIS else ("large",)
+        return _surveyed(setup, [node] if title in WITHOUT_REDIS else [node, redis], family, labels)
 
 
 def _native_client(setup: Setup, _flags: str) -> Report:
-    """Only the client's own CPU time counts."""
+    """Only the client's own CPU time counts. It does not know the sizes of values, so pipelines on large ones would exceed an entry's limits."""
 
     def families(survey: Survey) -> None:
         for family in THROUGH_NATIVE_CLIENT:
@@ -97,7 +98,7 @@ def _native_client(setup: Setup, _flags: str) -> Report:
         flags = ["--config", cluster.config(1), "--key-file", next(cluster.dir.rglob("client-64.key")), "--listen", f"{LOOPBACK}:{port}"]
         client = box.spawn("client", [setup.quorate, "client", "--stop-with-stdin", *flags])
         wait_for("the native client", read)
-        return _surveyed(setup, [Server("quorate", client, port, stack), redis], families)
+        return _surveyed(setup, [Server("quorate", client, port, stack), redis], families, ("small",))
 
 
 def _engine(setup: Setup, language: str) -> Report:
@@ -135,7 +136,7 @@ class Item(NamedTuple):
 def _item(name: str, rounds: list[dict[str, dict[str, float]]]) -> Item:
     costs = {(size, side): statistics.median(it[size][side] for it in rounds) for size, sides in rounds[0].items() for side in sides}
     ratios = [cost / costs[size, "redis"] for (size, side), cost in costs.items() if side == "quorate" and costs.get((size, "redis"))]
-    ours, theirs = (costs["large", side] / costs["small", side] if ("small", side) in costs else None for side in ("quorate", "redis"))
+    ours, theirs = (costs["large", side] / costs["small", side] if {("small", side), ("large", side)} <= costs.keys() else None for side in ("quorate", "redis"))
     return Item(name, max(ratios, default=None), ours / max(theirs or 1, 1) if ours and (theirs or 1) < GROWTH_MAX else None)
 
 
