@@ -219,8 +219,9 @@ fn outgrow_one_disk(name: &str, flags: &[&str], nodes: usize) {
     (0..300).for_each(set);
     cluster.ctl_ok("compact");
     fill(&cluster.dir.join("small-3/filler"));
-    await_readiness(&cluster, 3, "disk: full");
+    // The filler alone may not leave the disk full, because the log then gives back its unused files.
     (300..1400).for_each(set);
+    await_readiness(&cluster, 3, "disk: full");
     // The remaining keys are larger than the ballast (the file that reserves disk space), and leave room for
     // the two files that the log may add around its restarts.
     for number in 0..1315 {
