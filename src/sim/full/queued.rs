@@ -36,6 +36,13 @@ pub(super) struct QueuedWrites {
     pub allows_pairs: bool,
 }
 
+impl QueuedWrites {
+    /// Whether the node has ever queued a write.
+    pub fn were_made_at(&self, node: usize) -> bool {
+        self.by_key.values().flatten().any(|write| write.node == node)
+    }
+}
+
 impl World {
     /// Queues an `APPEND`, or an `MSET` whose keys a resize may separate.
     pub(super) fn queue_write(&mut self, node: usize, class: &Class) {

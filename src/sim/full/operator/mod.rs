@@ -324,10 +324,15 @@ impl World {
             }
             // Stop waiting: automatic healing leaves a known data loss to the operator.
             Command::AwaitHealing if self.eventual.is_only_at(self.lost()) => return None,
-            // Healing also stops, with an alert, if an unresponsive host may have accepted writes.
+            // Healing also stops, with an alert, if an unresponsive host may have accepted writes, or if the node had queued writes when it
+            // last answered. Nobody can tell whether it has handed all of them over since, so that is right even if it has.
             Command::AwaitHealing
                 if matches!(done, Done::Warned)
-                    && self.lost().iter().any(|node| self.outside[index(node)].was_silent) =>
+                    && self
+                        .lost()
+                        .iter()
+                        .map(index)
+                        .any(|node| self.outside[node].was_silent || self.queued.were_made_at(node)) =>
             {
                 return None;
             }
