@@ -89,17 +89,23 @@ fn no_property_is_violated_with_several_groups() {
 /// Simulates whole nodes with several groups, whose members, protocols and keys all change.
 #[test]
 fn no_property_is_violated_by_operations() {
+    let run = |seeds| {
+        let tally = sweep(&Sweep {
+            seeds,
+            options: Options::of(30_000).with_operations(),
+            run: &quorate_sim::run,
+            jobs: 2,
+            findings_max: 10,
+            goes_on: &|| true,
+            done: &|_| (),
+        });
+        assert!(tally.findings.is_empty(), "{}", describe(&tally.findings));
+        tally
+    };
     let first = first_seed();
-    let tally = sweep(&Sweep {
-        seeds: first..first.saturating_add(setting("QUORATE_OPERATIONS_SEEDS", 10)),
-        options: Options::of(30_000).with_operations(),
-        run: &quorate_sim::run,
-        jobs: 2,
-        findings_max: 10,
-        goes_on: &|| true,
-        done: &|_| (),
-    });
-    assert!(tally.findings.is_empty(), "{}", describe(&tally.findings));
+    run(first..first.saturating_add(setting("QUORATE_OPERATIONS_SEEDS", 10)));
+    // Ten random seeds can all leave the members unchanged, so coverage is measured on fixed ones.
+    let tally = run(1..11);
     for what in [Reached::Reconfigured, Reached::ChangeRefused] {
         assert!(0 < tally.coverage.count(what), "the sweep no longer reaches {:?}", what.name());
     }
