@@ -16,7 +16,7 @@ use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_import::report::{NAMES_MAX, Report, show};
 use quorate_replica::value_files::ValueFiles;
 use quorate_resp::coordination::search::LEVEL_3_OPTION;
-use quorate_resp::rdb::{CRC, write};
+use quorate_resp::rdb::write;
 use quorate_runtime::fs as durable;
 use quorate_runtime::http::token::Token;
 use quorate_store::snapshot::import::{Import, Imported, RedisPart};
@@ -153,14 +153,12 @@ pub(crate) fn convert_class<'a>(
 }
 
 struct RdbFile<'a> {
-    file: BufWriter<File>,
+    file: BufWriter<write::Summing<File>>,
     path: &'a Path,
-    checksum: Option<crc::Digest<'static, u64, crc::Table<16>>>,
 }
 
 impl RdbFile<'_> {
     fn put(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.checksum.iter_mut().for_each(|checksum| checksum.update(bytes));
         self.file.write_all(bytes).map_err(|error| Failure::io(self.path, "write it", &error))
     }
 }
@@ -184,7 +182,7 @@ struct Converter<'a> {
 impl<'a> Converter<'a> {
     /// `path` is the final name of `file`.
     fn new(file: File, path: &'a Path) -> Result<Converter<'a>, Failure> {
-        let mut out = RdbFile { file: BufWriter::new(file), path, checksum: Some(CRC.digest()) };
+        let mut out = RdbFile { file: BufWriter::with_capacity(1 << 16, write::Summing::new(file)), path };
         out.put(write::FILE_HEADER)?;
         let (selection, report, indexes, has_json, has_field_deadlines, ambiguous) = Default::default();
         Ok(Converter {
@@ -203,11 +201,9 @@ impl<'a> Converter<'a> {
         // An alias needs its index.
         self.indexes.sort_by_key(|argv| !argv[0].eq_ignore_ascii_case(b"FT.CREATE"));
         self.out.put(write::FILE_END)?;
-        let checksum = self.out.checksum.take().map_or(0, |it| it.finalize());
-        self.out.put(&checksum.to_le_bytes())?;
         let RdbFile { file, path, .. } = &mut self.out;
         file.flush()
-            .and_then(|()| file.get_ref().sync_all())
+            .and_then(|()| file.get_mut().finish()?.sync_all())
             .map_err(|error| Failure::io(path, "write it", &error))
     }
 

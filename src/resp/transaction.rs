@@ -19,6 +19,11 @@ use crate::Op;
 /// only with the commit. It has an effect from feature level 6 on.
 pub const FLAG_SHARE: u8 = 4;
 
+/// Marks a step that can block, in an `EXEC` that stands for the beginning of a pipeline. From feature level 6
+/// on, the transaction ends before this step if the step finds nothing, or if the replies so far are long.
+/// Its reply then has fewer elements.
+pub const FLAG_ENDS: u8 = 4;
+
 /// The error of a command that has had no effect because of `cause`.
 pub fn stopped(op: Op, cause: &str) -> String {
     match op {

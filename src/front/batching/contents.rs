@@ -41,6 +41,8 @@ pub(crate) struct Routed {
     /// The offset of its end.
     pub end: usize,
     pub has_scope: bool,
+    /// Whether its client sends each key to that key's leader.
+    pub is_direct: bool,
     /// The group and the lock of its only key. With them, the coordinator need not parse it again.
     pub key: Option<(GroupId, u64)>,
 }

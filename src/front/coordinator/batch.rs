@@ -1,6 +1,8 @@
 //! Runs the commands of a batch, of any number of clients, as one transaction across partitions. It takes two
 //! rounds: one for the locks, and one for the commit. The connections whose commands only have to keep their
-//! order share a *pipeline* instead. That takes a third round, but waits for no other pipeline.
+//! order share a *pipeline* instead. That takes a third round, but waits for no other pipeline. Cluster
+//! clients send all uses of a key to one node, so their commands save that round until they meet another
+//! coordinator.
 //!
 //! A group's *share* is the commands that it runs and their locks. If some commands must wait for a partition
 //! or for a timed-out transaction, their connections continue in a separate transaction. A `SCOPE` is an
@@ -32,6 +34,7 @@ const SHARE_BYTES: usize = 8 << 10;
 struct Item<'a> {
     bytes: &'a [u8],
     has_scope: bool,
+    is_direct: bool,
     /// The position of the command's first reply.
     position: u32,
     connection: u32,
@@ -99,20 +102,20 @@ impl Plan<'_> {
 fn items_of<'a>(batch: &'a [u8], contents: Option<&Contents>) -> Vec<Item<'a>> {
     let mut all = Vec::with_capacity(contents.map_or(0, |it| it.commands.len()));
     let (mut position, mut start) = (0, 0);
-    let mut add = |bytes, has_scope, connection, key| {
-        all.push(Item { bytes, has_scope, position, connection, key });
+    let mut add = |bytes, has_scope, is_direct, connection, key| {
+        all.push(Item { bytes, has_scope, is_direct, position, connection, key });
         position += 1 + u32::from(has_scope);
     };
     let Some(Contents { runs, commands }) = contents else {
         let known = Scoped::all(batch).filter(|it| it.frame.command().is_some());
-        known.for_each(|it| add(it.bytes, !it.scope.is_empty(), 0, None));
+        known.for_each(|it| add(it.bytes, !it.scope.is_empty(), false, 0, None));
         return all;
     };
     let mut commands = commands.iter().peekable();
     for run in runs {
         while let Some(command) = commands.next_if(|command| command.end <= run.bytes.end) {
             let bytes = &batch[std::mem::replace(&mut start, command.end)..command.end];
-            add(bytes, command.has_scope, run.connection, command.key);
+            add(bytes, command.has_scope, command.is_direct, run.connection, command.key);
         }
     }
     all
@@ -347,6 +350,9 @@ pub(super) async fn run<'a>(
     }
     let locking =
         SortedSet::from_iter(items.iter().filter(|it| it.needs_locks(class)).map(|it| it.connection));
+    if items.iter().all(|it| it.is_direct) && job.runtime.is_alone() {
+        return batch(PartKind::Exclusive, items, true).await;
+    }
     if locking.is_empty() {
         return batch(PartKind::Pipeline, items, true).await;
     }

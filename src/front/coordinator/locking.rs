@@ -9,7 +9,7 @@
 
 use super::Job;
 use super::runtime::{Answer, Round, Runtime, answer_of, integer, pause_after, to_all};
-use super::transaction::{TAKEOVER_TIMEOUT, Transaction, is_uncertain, items, status};
+use super::transaction::{TAKEOVER_TIMEOUT, Transaction, is_uncertain, status};
 use crate::replies::order::failure_text;
 use bytes::Bytes;
 use quorate_catalog::Class;
@@ -138,6 +138,7 @@ impl<'j> Tries<'j> {
             return Ok(transaction);
         }
         runtime.post(transaction.to_all(Verb::Abort));
+        runtime.note_contest();
         self.timeouts +=
             u32::from(answers.iter().any(|it| is_uncertain(it) || status(it) == Ok(Status::Gone)));
         Err(groups.iter().zip(&answers).flat_map(|(group, answer)| obstacles(*group, answer)).collect())
@@ -218,13 +219,17 @@ impl<'j> Tries<'j> {
         let Transaction { runtime, id, groups, .. } = transaction;
         let (mut renew_at, mut attempts) = (runtime.now().after(timeout / 2), vec![1; groups.len()]);
         let mut answers = timed(runtime, first, timeout).await;
+        if answers.iter().any(|answer| has_flag(answer, Status::Wait)) {
+            runtime.note_contest();
+        }
         let round = |verb, attempts: &[u32], positions: &[usize]| -> Round {
             let message = |at: usize| Message { number: attempts[at], ..Message::new(verb, *id) }.encode();
             positions.iter().map(|at| (groups[*at], message(*at).into())).collect()
         };
         while self.must_wait(&answers) {
             let renews = renew_at <= runtime.now();
-            let repeated = Vec::from_iter((0..groups.len()).filter(|at| renews || is_wanted(&answers[*at])));
+            let repeated =
+                Vec::from_iter((0..groups.len()).filter(|at| renews || has_flag(&answers[*at], Status::Ok)));
             if repeated.is_empty() {
                 let polled = self.await_news(transaction, &answers, renew_at).await;
                 let sent = runtime.send(round(Verb::Poll, &attempts, &polled), Some(ReadMode::Local));
@@ -279,11 +284,12 @@ async fn timed(runtime: &Runtime, round: Round, limit: Duration) -> Vec<Answer> 
     answers
 }
 
-/// Whether a group has granted locks for which an older transaction waits.
-fn is_wanted(answer: &Answer) -> bool {
-    items(answer).is_some_and(|items| {
+/// Whether the answer to an `Enqueue` has this status and a 1 after the time. With `Ok`, an older transaction
+/// waits for the locks. With `Wait`, another coordinator wants them too.
+fn has_flag(answer: &Answer, wanted: Status) -> bool {
+    answer.as_ref().is_ok_and(|(status, items)| {
         let mut rest = &items[..];
-        integer(&mut rest).and_then(|_| integer(&mut rest)) == Some(1)
+        *status == wanted && integer(&mut rest).and_then(|_| integer(&mut rest)) == Some(1)
     })
 }
 

@@ -19,6 +19,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+const CONTESTED_FOR: Duration = Duration::from_secs(10);
 const CHUNKS_PER_BATCH: usize = 16;
 /// Waiting `Forget` messages are put in front of another batch only up to this size, because copying a longer
 /// batch costs more than another log entry.
@@ -63,6 +64,8 @@ pub(super) struct State {
     pub log_time: u64,
     /// How long the last successful attempt took.
     pub round_time: Duration,
+    /// Until when this coordinator expects to meet the transactions of others.
+    contested_until: Instant,
     /// The transactions that this coordinator runs or recovers.
     pub owned: Vec<Id>,
     /// The groups that have not answered their last message.
@@ -140,6 +143,16 @@ impl Runtime {
     pub fn have_level_6(&self, mut groups: impl Iterator<Item = GroupId>) -> bool {
         let routes = self.routes();
         groups.all(|group| routes.groups.get(&group).is_some_and(|it| level::V6 <= it.level.get()))
+    }
+    /// Notes that a transaction has waited for one of another coordinator, or has not got its locks.
+    pub fn note_contest(&self) {
+        let mut state = self.state();
+        state.contested_until = state.now.after(CONTESTED_FOR);
+    }
+    /// Whether nothing like that has happened lately.
+    pub fn is_alone(&self) -> bool {
+        let state = self.state();
+        state.contested_until <= state.now
     }
     pub fn now(&self) -> Instant {
         self.state().now

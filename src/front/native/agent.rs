@@ -34,6 +34,8 @@ pub struct Ports {
     pub roster: SharedMembership,
     /// Output: the number of members.
     pub replicas: SharedCounter,
+    /// Output: the sizes of the replies so far.
+    pub extent: crate::Extent,
 }
 
 /// The agent that connects a native client's [`Core`] to the rings of its process.
@@ -108,7 +110,7 @@ impl ClientAgent {
             self.dropped += u64::from(self.ports.outgoing.push(outgoing).is_err());
             count += 1;
         }
-        self.answers_waiting.extend(self.core.answers.drain(..));
+        self.answers_waiting.extend(self.core.answers.drain(..).inspect(|it| self.ports.extent.learn(it)));
         while let Some(answer) = self.answers_waiting.pop_front() {
             if let Err(answer) = self.ports.answers.push(answer) {
                 self.answers_waiting.push_front(answer);

@@ -97,11 +97,8 @@ pub(crate) enum Boundary {
         needs_every_group: bool,
     },
     End(Box<End>),
-    /// The next range is a *probe*: a command that `blocking` sends to check on a blocked command. Its reply
-    /// can reach the client only if it is an *attempt*, that is, the blocked command itself.
-    Probe {
-        is_attempt: bool,
-    },
+    /// The next range is a probe.
+    Probe(Probe),
     /// The next range changes users, in the write batch with this number. Its reply waits until the other
     /// nodes' leases on their copies of the users have expired.
     Delay(u64),
@@ -111,11 +108,24 @@ pub(crate) enum Boundary {
     Receivers(Box<Receivers>),
 }
 
+/// A command that a front end sends on behalf of the command at the front of a connection's input.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Probe {
+    /// The client never gets its reply.
+    Question,
+    /// A blocked command itself.
+    Attempt,
+    /// The `EXEC` of `lookahead`. The client gets each element as a reply of its own.
+    Steps { writes: u32 },
+}
+
 /// The outcome of a probe that the client does not get.
 #[derive(Debug)]
 pub(crate) enum Dropped {
     Reply(Bytes),
     Failed(Failure),
+    /// This many steps have run and are answered.
+    Steps(usize),
 }
 
 impl SpanPlan {

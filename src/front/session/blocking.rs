@@ -13,14 +13,15 @@
 //! the store returns the elements that the first attempt took.
 
 use super::groups::Handle;
-use super::{CommandCounts, Refusal, Replies, Session, SessionContext, Stop, Taken};
+use super::lookahead::Steps;
+use super::{CommandCounts, Refusal, Replies, Session, SessionContext, Stop, Submission, Taken};
 use crate::arguments::Args;
 use crate::batching::destination::{Coordination, Destination};
 use crate::batching::gather::Cost;
 use crate::batching::reply_size::SMALL_BYTES;
 use crate::outcome::Kind as BatchKind;
 use crate::replies::order::failure_text;
-use crate::replies::plan::{Boundary, Dropped, Plan, Purpose, SpanPlan};
+use crate::replies::plan::{Boundary, Dropped, Plan, Probe, Purpose, SpanPlan};
 use crate::shared::census::Interruption;
 use crate::shared::hub::Turn;
 use bytes::Bytes;
@@ -30,6 +31,7 @@ use quorate_resp::Op;
 use quorate_resp::command::Group;
 use quorate_resp::events::{PEEK_ENTRIES, PEEK_GROUP, PEEK_IDS, PEEK_KEYS};
 use quorate_resp::named::{ClientId, Name, Owner, decimal};
+use quorate_resp::transaction::{EXEC_OVERHEAD, Ticket};
 use quorate_resp::waiting::{
     self, NOTICE_HEADER, Notice, RENEW_MS, SEQUENCE_STEP, Status, hash, stream_option,
 };
@@ -110,6 +112,8 @@ pub(crate) struct Blocked {
     name: Option<(Stamp, u64)>,
     /// An attempt may have taken effect.
     is_uncertain: bool,
+    /// While this is set, an attempt also runs the commands behind this one.
+    steps: Option<Steps>,
 }
 
 /// Redis reads seconds as a `long double`, which reaches closer to zero than an `f64`, and rounds them up to milliseconds.
@@ -146,6 +150,11 @@ fn timeout_ms(op: Op, args: Args) -> Option<Result<u64, &'static str>> {
         Op::Blmpop | Op::Bzmpop => seconds(args.at(1)),
         _ => seconds(args.at(args.len() - 1)),
     }
+}
+
+/// Whether a front end would accept the command's timeout, if it has one.
+pub(super) fn is_valid_wait(op: Op, args: Args) -> bool {
+    timeout_ms(op, args).is_none_or(|wait| wait.is_ok_and(|wait| wait < TIMEOUT_MS_MAX))
 }
 
 /// The keys that the command waits for.
@@ -191,6 +200,7 @@ impl Blocked {
             is_named: !op.is_read(),
             name: None,
             is_uncertain: false,
+            steps: None,
         }
     }
 
@@ -206,6 +216,7 @@ impl Blocked {
         self.pause = (2 * self.pause).min(POLL_MAX);
         let reply = match outcome {
             Dropped::Reply(reply) => reply,
+            Dropped::Steps(_) => unreachable!("`probe_outcome` has taken it"),
             Dropped::Failed(why) => {
                 self.is_uncertain |= why == Failure::Indeterminate && step == Step::Attempt && !op.is_read();
                 let since = self.failing.map_or(now, |(since, _)| since);
@@ -378,11 +389,10 @@ impl Session {
                 return Some(Taken::Yes);
             }
         };
-        let mut blocked = self
-            .current
-            .blocked
-            .take()
-            .unwrap_or_else(|| Box::new(Blocked::begin(context, self.conn_id, op, args, wait)));
+        let mut blocked = self.current.blocked.take().unwrap_or_else(|| {
+            let steps = (!op.is_read()).then(|| self.look_ahead(context, handle, args.bytes)).flatten();
+            Box::new(Blocked { steps, ..Blocked::begin(context, self.conn_id, op, args, wait) })
+        });
         let outcome = match self.next_step(context, &mut blocked, (handle, op), args) {
             Ok(Some(step)) => self.probe(context, (&mut blocked, step), (handle, op), args, counts),
             Ok(None) => Err(Refusal::Wait(Stop::Blocked)),
@@ -496,7 +506,11 @@ impl Session {
             self.submit(context, peek, arguments.iter().copied(), counts)?;
         }
         // Mark the probe as such, by a plan just before the one that was added for it.
-        let boundary = Boundary::Probe { is_attempt: step == Step::Attempt };
+        let boundary = Boundary::Probe(match &blocked.steps {
+            _ if step != Step::Attempt => Probe::Question,
+            Some(steps) => Probe::Steps { writes: steps.writes },
+            None => Probe::Attempt,
+        });
         context.plans.insert(context.plans.len() - 1, Plan::Span(SpanPlan(boundary)));
         (blocked.probe, blocked.next, blocked.has_probed) = (Some((step, self.output.planned)), None, true);
         // `CLIENT REPLY SKIP` holds until the command ends.
@@ -504,7 +518,7 @@ impl Session {
         Err(Refusal::Wait(Stop::Waiting))
     }
 
-    /// Submits the blocked command itself, wrapped in `ONCE` if `is_named`.
+    /// Submits the blocked command itself or its steps, wrapped in `ONCE` if `is_named`.
     fn attempt(
         &mut self,
         context: &mut SessionContext,
@@ -523,9 +537,21 @@ impl Session {
                 )
             })
         });
-        let arguments = blocked.arguments(op, args);
-        let (submission, arguments) =
-            (context.submission(handle, op, arguments.iter().copied()), arguments.iter().copied());
+        let no_watch = Ticket { connection: 0, token: 0 }.encode();
+        let (submission, arguments) = match &blocked.steps {
+            Some(Steps { bytes: steps, cost, .. }) => {
+                let bytes = EXEC_OVERHEAD + steps.len();
+                (
+                    Submission { handle, op: Op::Exec, bytes, cost: *cost, is_part: false },
+                    vec![&no_watch[..], steps],
+                )
+            }
+            None => {
+                let arguments = blocked.arguments(op, args);
+                (context.submission(handle, op, arguments.iter().copied()), arguments)
+            }
+        };
+        let (op, arguments) = (submission.op, arguments.iter().copied());
         let Some((created, sequence)) = name else {
             return self.submit(context, submission, arguments, counts);
         };
@@ -537,21 +563,51 @@ impl Session {
     }
 
     /// Whether the blocked command has got its reply. `None` while its probe is unanswered.
-    #[inline]
-    pub(crate) fn probe_outcome(&self, answered: u64) -> Option<bool> {
-        let Some((_, probe)) = self.current.blocked.as_ref().and_then(|blocked| blocked.probe) else {
-            return Some(false);
-        };
-        (probe <= answered).then(|| self.flow.dropped().is_none())
+    pub(crate) fn probe_outcome(&mut self, answered: u64) -> Option<bool> {
+        let Some(blocked) = self.current.blocked.as_mut() else { return Some(false) };
+        let Some((_, probe)) = blocked.probe else { return Some(false) };
+        if answered < probe {
+            return None;
+        }
+        let (mut dropped, lookahead) = (self.flow.dropped(), &mut self.current.lookahead);
+        let Some(outcome) = &*dropped else { return Some(true) };
+        if let Some(steps) = blocked.steps.take_if(|_| !matches!(outcome, Dropped::Failed(_))) {
+            match dropped.take() {
+                Some(Dropped::Steps(ran)) => lookahead.end(&steps, ran),
+                Some(Dropped::Reply(error))
+                    if !blocked.is_uncertain && !error.starts_with(b"-INDETERMINATE") =>
+                {
+                    lookahead.end(&steps, 0)
+                }
+                _ => lookahead.lose(steps.count),
+            }
+            // If no step has run, the command begins anew by itself.
+            (blocked.probe, blocked.next, blocked.has_probed) = (None, Some(Step::Attempt), false);
+            (blocked.name, blocked.failing, blocked.is_uncertain) = (None, None, false);
+        }
+        Some(false)
+    }
+
+    /// Whether an attempt of the blocked command may have taken effect.
+    fn may_have_run(&self, blocked: &Blocked) -> bool {
+        let is_last = |(step, probe)| step == Step::Attempt && self.flow.last_uncertain() == probe;
+        blocked.is_uncertain
+            || matches!(blocked.failing, Some((_, Failure::Unverified)))
+            || blocked.is_named && blocked.probe.is_some_and(is_last)
+    }
+
+    /// Forgets the blocked command without a reply. If it may have run, `skip_step` then answers it.
+    pub(crate) fn abandon_blocking(&mut self, context: &mut SessionContext) {
+        let unknown = self.current.blocked.as_ref().filter(|blocked| self.may_have_run(blocked));
+        let count = unknown.map(|blocked| blocked.steps.as_ref().map_or(1, |steps| steps.count));
+        self.end_blocking(context, false);
+        count.into_iter().for_each(|count| self.current.lookahead.lose(count));
     }
 
     /// Returns `error`, or `INDETERMINATE` if an earlier attempt of the blocked command may have taken
     /// effect. In that case the client must not be told that nothing was executed.
     pub(crate) fn error_unless_uncertain<'a>(&self, error: &'a str) -> &'a str {
-        let is_uncertain = self.current.blocked.as_ref().is_some_and(|blocked| {
-            let is_last = |(step, probe)| step == Step::Attempt && self.flow.last_uncertain() == probe;
-            blocked.is_uncertain || blocked.is_named && blocked.probe.is_some_and(is_last)
-        });
+        let is_uncertain = self.current.blocked.as_ref().is_some_and(|blocked| self.may_have_run(blocked));
         if is_uncertain { failure_text(Failure::Indeterminate)[1..].trim_end() } else { error }
     }
 
@@ -566,7 +622,13 @@ impl Session {
 
     #[inline(never)]
     fn leave_queues(&mut self, context: &mut SessionContext, blocked: &Blocked, may_plan: bool) {
+        if let Some(steps) = blocked.steps.as_ref().filter(|_| self.may_have_run(blocked)) {
+            self.current.lookahead.lose(steps.count - 1);
+        }
         let is_served = self.flow.dropped().take().is_none() && blocked.probe.is_some();
+        if is_served || blocked.has_waited {
+            self.current.lookahead.note(blocked.has_waited);
+        }
         if self.output.replies == Replies::SkipNext {
             self.output.replies = Replies::On;
         }

@@ -737,9 +737,16 @@ impl Groups {
 
     /// Records for the coordinator where the last command of its batch ends, whether the user's access rules
     /// (`Op::Scope`) precede it, and, if known, the group and lock of its only key.
-    pub fn describe(&mut self, handle: Handle, has_scope: bool, key: Option<(GroupId, u64)>) {
+    pub fn describe(
+        &mut self,
+        handle: Handle,
+        has_scope: bool,
+        is_direct: bool,
+        key: Option<(GroupId, u64)>,
+    ) {
         let Group { gather, contents, .. } = &mut self[handle];
-        contents[Kind::Write as usize].commands.push(Routed { end: gather.writes.len(), has_scope, key });
+        let end = gather.writes.len();
+        contents[Kind::Write as usize].commands.push(Routed { end, has_scope, is_direct, key });
     }
 
     /// Moves the reads after `mark` to the write batch. Returns the number of the read batch, and the write

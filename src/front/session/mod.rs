@@ -15,6 +15,7 @@ pub(crate) mod fairness;
 pub(crate) mod fetch;
 pub(crate) mod groups;
 pub(crate) mod local;
+mod lookahead;
 pub(crate) mod named;
 mod outages;
 mod output;
@@ -322,10 +323,15 @@ impl Session {
         {
             return taken;
         }
-        let Some(is_answered_by_probe) = self.probe_outcome(counts.answered) else {
-            return Taken::Not(Stop::Waiting);
-        };
-        if is_answered_by_probe || args.len() == 0 {
+        if self.current.blocked.is_some() || self.current.lookahead.taken != 0 {
+            let Some(is_answered_by_probe) = self.probe_outcome(counts.answered) else {
+                return Taken::Not(Stop::Waiting);
+            };
+            if is_answered_by_probe || self.skip_step(context) {
+                return Taken::Yes;
+            }
+        }
+        if args.len() == 0 {
             return Taken::Yes;
         }
         let Some(command) = table::find(args.at(0)) else { return self.take_unknown(context, args) };

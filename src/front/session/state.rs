@@ -2,6 +2,7 @@
 
 use super::blocking::Blocked;
 use super::local::wait::Written;
+use super::lookahead::Lookahead;
 use super::partitions::Partitions;
 use super::span::Span;
 use super::upload::{Upload, WINDOW_FIRST};
@@ -52,6 +53,7 @@ pub(crate) struct Current {
     /// Set if the command spans groups, and is partly submitted.
     pub span: Option<Box<Span>>,
     pub blocked: Option<Box<Blocked>>,
+    pub lookahead: Lookahead,
     /// Set while a command that is too large for one log entry is sent in chunks.
     pub upload: Option<Box<Upload>>,
     /// How many chunks an upload may have in flight. The next upload begins with the same number.
@@ -100,6 +102,7 @@ impl Default for Current {
         Current {
             span: None,
             blocked: None,
+            lookahead: Lookahead::default(),
             upload: None,
             window: WINDOW_FIRST,
             census: None,

@@ -229,6 +229,7 @@ impl Session {
             context.groups.describe(
                 handle,
                 self.login.scope.is_some(),
+                self.cluster_client.is_some(),
                 self.in_flight.partitions.key_of(op, args),
             );
         }

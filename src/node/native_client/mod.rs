@@ -54,7 +54,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 /// The assumed maximum string length, in bytes, because this process has no store that knows it. It is used
-/// to reserve memory for a connection's replies before they arrive. A longer reply is still delivered.
+/// to reserve memory for a connection's replies before they arrive. A longer reply raises it.
 const STRING_BYTES: u64 = 16 << 10;
 /// The assumed maximum key length, in bytes. Like `STRING_BYTES`, it is used to estimate reply sizes.
 const KEY_BYTES: u64 = 1 << 10;
@@ -259,8 +259,8 @@ impl NativeClientSetup {
         let mut network = Network { first_outgoing: Some(first_outgoing.1), ..Network::default() };
         let connect_shard = |port| self.connect_shard(id, directory.membership(), port, &mut network);
         let shards = SharedPort::among(&doorbells).into_iter().map(connect_shard).collect();
-        let (client, first) =
-            self.first_group(id, directory.membership(), shared, (first_outgoing.0, first_answers.0)).unzip();
+        let outputs = (first_outgoing.0, first_answers.0, routes.latest().groups[&GROUP_ONE].extent.clone());
+        let (client, first) = self.first_group(id, directory.membership(), shared, outputs).unzip();
         let ports = router::Ports { requests: requests.1, answers: other_answers.0, shards, first, routes };
         let me = NativeClient { id, key: self.secret.public(), signing_key: self.secret.signing().public() };
         let router = GroupRouter::new(me, self.secret.signing(), self.incarnation, directory.clone(), ports);
@@ -277,7 +277,7 @@ impl NativeClientSetup {
         id: NodeId,
         roster: &SharedMembership,
         shared: &Shared,
-        (outgoing, answers): (Producer<Outgoing>, Producer<Answer>),
+        (outgoing, answers, extent): (Producer<Outgoing>, Producer<Answer>, Extent),
     ) -> Option<(Box<dyn NodeAgent>, router::Inputs)> {
         let (protocol, capacity) = (self.config.group.protocol, Sizes::NODE.ring_values);
         if !protocol.capabilities().native_clients {
@@ -286,8 +286,17 @@ impl NativeClientSetup {
         }
         let ((request_tx, demands), (open, opened)) = (ring(capacity), ring(capacity));
         let Shared { drain, core: drained, replicas, .. } = shared.clone();
-        let ports =
-            Ports { demands, opened, outgoing, answers, drain, drained, roster: roster.clone(), replicas };
+        let ports = Ports {
+            demands,
+            opened,
+            outgoing,
+            answers,
+            drain,
+            drained,
+            roster: roster.clone(),
+            replicas,
+            extent,
+        };
         let core = Core::new(self.settings(id, self.incarnation), self.chain.clone(), self.secret.signing());
         Some((Box::new(ClientAgent::new(core.with_protocol(protocol), ports)), (request_tx, open)))
     }

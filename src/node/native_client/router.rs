@@ -11,8 +11,8 @@ use quorate_core::wire::grouped::{Selection, drain_selected};
 use quorate_core::wire::hop::{Answer, Demand, Failure, Opened, Outgoing, PeerCounters};
 use quorate_core::wire::members::NativeClient;
 use quorate_core::wire::{Message, forward};
-use quorate_front::Hub;
 use quorate_front::shared::routes::Routes;
+use quorate_front::{Extent, Hub};
 use quorate_replica::groups::{Directory, Groups};
 use quorate_replica::observations::Topic;
 use quorate_replica::replica::Effects;
@@ -81,6 +81,8 @@ pub(super) struct GroupRouter {
     backlogs: SortedMap<GroupId, VecDeque<(Demand, Instant)>>,
     answers: VecDeque<(GroupId, Answer)>,
     effects: Effects,
+    /// The sizes that the front end expects in group 1.
+    first_extent: Extent,
     /// The pub/sub hub. It gets the numbers of subscribers from the nodes, and must be called at
     /// `hub_deadline`.
     hub: Hub,
@@ -104,6 +106,7 @@ impl GroupRouter {
             shards: ports.shards.drain(..).map(shard).collect(),
             hub: ports.routes.latest().front_ends.hub().clone(),
             hub_deadline: None,
+            first_extent: ports.routes.latest().groups[&GROUP_ONE].extent.clone(),
             ports,
             groups: (directory.latest(), 0),
             current: (directory.membership().latest(), 0),
@@ -300,7 +303,12 @@ impl GroupRouter {
             }
             let _dropped = self.shards[usize::from(group.shard)].rings.outgoing.push(sent);
         }
-        self.answers.extend(drain_selected(&mut self.effects.answers));
+        for (group, answer) in drain_selected(&mut self.effects.answers) {
+            if group == GROUP_ONE {
+                self.first_extent.learn(&answer);
+            }
+            self.answers.push_back((group, answer));
+        }
         while let Some((group, answer)) = self.answers.pop_front() {
             if let Err(answer) = self.selections[1].push(&mut self.ports.answers, group, answer) {
                 self.answers.push_front((group, answer));

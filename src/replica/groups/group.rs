@@ -90,8 +90,7 @@ pub struct Group {
 pub(crate) struct Forwarded {
     pub leader: SharedCounter,
     /// The sizes of the longest replies so far.
-    pub longest_string: SharedCounter,
-    pub largest_record: SharedCounter,
+    pub extent: Extent,
     /// 1 once the group's shard runs.
     pub is_ready: SharedCounter,
 }
@@ -424,8 +423,7 @@ impl Group {
 
     /// Adapts `view` for a node that forwards batches to the members.
     pub fn without_replica(&self, view: GroupView) -> GroupView {
-        let Forwarded { longest_string, largest_record, is_ready: loaded, .. } = self.forwarded.clone();
-        let extent = Extent { longest_string, largest_record, ..Extent::default() };
+        let Forwarded { extent, is_ready: loaded, .. } = self.forwarded.clone();
         GroupView {
             is_member: false,
             // Another replica answers, so the staleness of a joining local replica is irrelevant.

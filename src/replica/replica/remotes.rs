@@ -141,7 +141,7 @@ impl Remotes {
             };
             effects.outgoing.extend(self.outgoing.drain(..).filter(is_sent));
             for answer in &mut self.answers {
-                learn_sizes(group, answer);
+                group.forwarded.extent.learn(answer);
                 // The client has compared the members' replies, so the front end needs no further confirmation.
                 if let Answer::Write { voices, .. } = answer
                     && !is_client(me)
@@ -197,17 +197,4 @@ fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Transport {
     let mut core = core.with_protocol(class.protocol).with_primary(first);
     keys[1..].iter().for_each(|key| core.hold(key.clone()));
     Transport::Voting(Box::new(core))
-}
-
-/// Without a replica, the longest reply so far is the front end's only estimate of how long the next ones can be.
-fn learn_sizes(group: &Group, answer: &Answer) {
-    let (Answer::Write { ends, replies, .. } | Answer::Read { ends, replies, .. }) = answer else { return };
-    let starts = std::iter::once(&0).chain(ends);
-    // A verbatim string is a chunk of a large value, and the front end has chosen its length.
-    let others = ends.iter().zip(starts).filter(|(_, start)| replies.get(**start as usize) != Some(&b'='));
-    let longest = others.map(|(end, start)| u64::from(end - start)).max().unwrap_or(0);
-    if group.forwarded.largest_record.get() < longest {
-        group.forwarded.largest_record.set(longest);
-        group.forwarded.longest_string.set(longest.min(quorate_core::limits::VALUE_BYTES_MAX as u64));
-    }
 }

@@ -144,6 +144,7 @@ pub enum Verb {
     Script,
     /// Like `Prepare`, but a part that must wait is queued, and gets its locks as soon as they are free. The
     /// first item is the log's time. With `Ok`, a 1 follows if an older transaction waits for the locks. With
+    /// `Wait`, from feature level 6 on, a 1 follows if a part of another coordinator wants them too. With
     /// `Stuck`, a 1 follows if the part's commands are to fail, and then the locks that it needs and a late
     /// transaction holds.
     Enqueue,

@@ -291,3 +291,28 @@ impl Listpack {
         [&len.to_le_bytes()[..], &elements.to_le_bytes(), &header.bytes, &self.bytes, &[0xff]].concat()
     }
 }
+
+/// A file that ends with the checksum of all that was written to it.
+pub struct Summing<W> {
+    file: W,
+    checksum: crc::Digest<'static, u64, crc::Table<16>>,
+}
+
+impl<W: std::io::Write> Summing<W> {
+    pub fn new(file: W) -> Summing<W> {
+        Summing { file, checksum: CRC.digest() }
+    }
+    /// Appends the checksum.
+    pub fn finish(&mut self) -> std::io::Result<&mut W> {
+        self.file.write_all(&self.checksum.clone().finalize().to_le_bytes()).map(|()| &mut self.file)
+    }
+}
+
+impl<W: std::io::Write> std::io::Write for Summing<W> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.file.write(bytes).inspect(|count| self.checksum.update(&bytes[..*count]))
+    }
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.file.flush()
+    }
+}

@@ -198,24 +198,25 @@ impl Connection {
     /// Runs one turn of a connection whose commands are rejected. `is_crowded` means that the incomplete
     /// commands of all connections exceed their limit.
     pub fn reject(&mut self, context: &mut SessionContext, is_crowded: bool) -> Stop {
-        if self.session.current.span.is_some() && !context.has_space() {
+        if !context.has_space() {
             return Stop::Full;
         }
         let Some(mut has_reply) = self.session.probe_outcome(self.session.flow.answered()) else {
             return Stop::Waiting;
         };
-        self.session.end_blocking(context, false);
+        self.session.abandon_blocking(context);
         // The first command is partly executed, so it cannot be discarded with the others.
         if let Some(span) = self.session.current.span.take() {
             self.session.end_span(context, *span, Some("OVERLOADED pipeline too long".into()));
             has_reply = true;
         }
-        if has_reply
+        while (std::mem::take(&mut has_reply) || self.session.skip_step(context))
             && let Ok(Parsed::Command { used }) =
                 self.parser.parse(self.rest.bytes(), &context.options.limits)
         {
             self.rest.consume(used);
         }
+        context.flush_replies();
         let has_more = self.discard(context, is_crowded);
         let (session, rejection) = (&mut self.session, self.rejection.as_mut().expect("the caller checked"));
         let is_answered = session.flow.answered() == session.output.planned;

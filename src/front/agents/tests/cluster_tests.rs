@@ -37,6 +37,8 @@ struct Cluster {
     stopped: Option<usize>,
     /// The number of log entries so far.
     entries: usize,
+    /// The entries that run, but whose outcome the front end does not learn.
+    lost: std::ops::Range<usize>,
     now: Stamp,
 }
 
@@ -60,7 +62,7 @@ impl Cluster {
                 front_ends.push((FrontEnd { take, prompt: false, ..front_end }, GROUP_ONE));
             }
         }
-        Cluster { front_ends, stores: BTreeMap::new(), stopped: None, entries: 0, now: Stamp(1) }
+        Cluster { front_ends, stores: BTreeMap::new(), stopped: None, entries: 0, lost: 0..0, now: Stamp(1) }
     }
 
     /// Applies a request to the group's stores, forwards their events to the front ends, and returns the
@@ -92,6 +94,9 @@ impl Cluster {
         let (replies, ends) = (out.bytes.into(), out.ends);
         self.entries += usize::from(matches!(request, Demand::Write { .. }));
         match *request {
+            Demand::Write { sequence, .. } if self.lost.contains(&(self.entries - 1)) => {
+                Answer::WriteFailed { sequence, why: Failure::Indeterminate }
+            }
             Demand::Write { sequence, .. } => {
                 Answer::Write { sequence, replies, ends, made: Instant::ZERO, voices: None }
             }
@@ -205,6 +210,88 @@ fn pushes_reads_and_other_keys_share_one_entry_although_a_client_waits() {
         ":1 :2 :1 c $-1 b"
     );
     assert_eq!((cluster.received(waiter), cluster.entries - before), ("*2 q a".into(), 2));
+}
+
+/// A connection to the first front end, whose last pop has not waited.
+fn after_a_prompt_pop(cluster: &mut Cluster, setup: &str) -> Client {
+    let client = cluster.start(0, &format!("{setup}RPUSH q 0; BLPOP q 0"));
+    assert!(cluster.received(client).ends_with(":1 *2 q 0"));
+    client
+}
+
+#[test]
+fn pipelined_pops_share_an_entry() {
+    let pipeline =
+        "BLPOP qx q 0; ZADD qz 1 m; BZPOPMIN qz 0; BLPOP qs 0; BRPOP q 0; INCR qn; BLMOVE q qx LEFT LEFT 1";
+    for (setup, score) in [("", "1"), ("SELECT 0; HELLO 3; ", ",1")] {
+        let mut cluster = Cluster::new();
+        let client = after_a_prompt_pop(&mut cluster, setup);
+        cluster.start(0, "RPUSH q a b c; SET qs text");
+        let before = cluster.entries;
+        cluster.send(client, &format!("{pipeline}; PING"));
+        cluster.run(30);
+        let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
+        let expected = format!("*2 q a :1 *3 qz m {score} {wrong} *2 q c :1 b +PONG");
+        assert_eq!((cluster.received(client), cluster.entries - before), (expected, 1));
+    }
+}
+
+#[test]
+fn nothing_behind_a_pipelined_pop_runs_while_it_waits() {
+    let mut cluster = Cluster::new();
+    let client = after_a_prompt_pop(&mut cluster, "");
+    cluster.send(client, "RPUSH q a; BLPOP q 0; INCR qn; BLPOP q 0; INCR qn; RPUSH q own; BLPOP q 0");
+    cluster.run(30);
+    assert_eq!(
+        (cluster.received(client), cluster.ask(2, "GET qn; LLEN q")),
+        (":1 *2 q a :1".into(), "1 :0".into())
+    );
+    cluster.start(2, "RPUSH q b");
+    assert_eq!(cluster.received(client), "*2 q b :2 :1 *2 q own");
+    assert!(!cluster.has_queues());
+}
+
+#[test]
+fn pipelined_pops_give_way_to_a_waiting_client() {
+    let mut cluster = Cluster::new();
+    let (client, waiter) = (after_a_prompt_pop(&mut cluster, ""), cluster.start(2, "BLPOP qx 0"));
+    cluster.send(client, "RPUSH q a b; BLPOP q 0; BLPOP q 0; RPUSH qx token; BLPOP qx 0.01");
+    cluster.run(40);
+    assert_eq!([client, waiter].map(|it| cluster.received(it)), [":2 *2 q a *2 q b :1 *-1", "*2 qx token"]);
+}
+
+#[test]
+fn pipelined_pops_with_an_unknown_outcome_run_once() {
+    for (losses, is_learned) in [(2, true), (1 << 30, false)] {
+        let mut cluster = Cluster::new();
+        let client = after_a_prompt_pop(&mut cluster, "");
+        cluster.start(0, "RPUSH q a b c");
+        cluster.lost = cluster.entries..cluster.entries + losses;
+        cluster.send(client, "BLPOP q 0; INCR qn; BLPOP q 0; PING");
+        cluster.run(2100);
+        cluster.lost = 0..0;
+        let replies = cluster.received(client);
+        match is_learned {
+            true => assert_eq!(replies, "*2 q a :1 *2 q b +PONG"),
+            false => assert!(
+                replies.matches("-INDETERMINATE").count() == 3 && replies.ends_with("+PONG"),
+                "{replies}"
+            ),
+        }
+        assert_eq!(cluster.ask(0, "GET qn; LRANGE q 0 -1"), "1 *1 c");
+    }
+}
+
+#[test]
+fn a_pipelined_pop_does_not_get_around_the_rules_of_its_user() {
+    let mut cluster = Cluster::new();
+    cluster.start(0, "ACL SETUSER ann on >secret ~q +@all; RPUSH qx hidden");
+    let client = cluster.start(0, "AUTH ann secret; RPUSH q 0 a b; BLPOP q 0");
+    assert_eq!(cluster.received(client), "+OK :3 *2 q 0");
+    cluster.send(client, "BLPOP q 0; BLPOP qx 0; BLPOP q 0");
+    cluster.run(30);
+    let replies = cluster.received(client);
+    assert!(replies.starts_with("*2 q a -NOPERM") && replies.ends_with("*2 q b"), "{replies}");
 }
 
 #[test]

@@ -63,6 +63,8 @@ struct Socket {
 #[derive(Default)]
 struct Sockets {
     now: Instant,
+    /// The port at which new connections arrive, if it matters.
+    port: Option<u16>,
     sockets: BTreeMap<u32, Socket>,
     accept: Option<Token>,
     arrived: Vec<Fd>,
@@ -127,7 +129,7 @@ impl Driver for Sockets {
         Ok(Fd(0))
     }
     fn local_address(&self, _: Fd) -> io::Result<String> {
-        Ok("local".to_string())
+        Ok(self.port.map_or("local".into(), |port| format!("local:{port}")))
     }
     fn peer_address(&self, fd: Fd) -> io::Result<String> {
         Ok(format!("peer:{}", fd.0))

@@ -11,7 +11,8 @@ mod work;
 
 use quorate_core::base::SharedCounter;
 use quorate_core::base::bounds::{Bounds, SMALL_MAX};
-use quorate_core::limits::{BATCH_BYTES_MAX, LARGE_VALUE_BYTES_MAX, REPLY_BYTES_MAX};
+use quorate_core::limits::{BATCH_BYTES_MAX, LARGE_VALUE_BYTES_MAX, REPLY_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_core::wire::hop::Answer;
 use quorate_resp::Op;
 use quorate_resp::batch::{FLOAT_BYTES_MAX, creates, growth_max, may_pass_limit, rename_growth};
 use quorate_resp::blob::CHUNK_BYTES;
@@ -30,6 +31,24 @@ pub struct Extent {
     pub memory: SharedCounter,
     /// The longest string and the largest record by the hash of the key.
     pub bounds: Bounds,
+}
+
+impl Extent {
+    /// Without a replica, the longest reply so far is a front end's only estimate of how long the next ones can be.
+    pub fn learn(&self, answer: &Answer) {
+        let (Answer::Write { ends, replies, .. } | Answer::Read { ends, replies, .. }) = answer else {
+            return;
+        };
+        let starts = std::iter::once(&0).chain(ends);
+        // A verbatim string is a chunk of a large value, and the front end has chosen its length.
+        let others =
+            ends.iter().zip(starts).filter(|(_, start)| replies.get(**start as usize) != Some(&b'='));
+        let longest = others.map(|(end, start)| u64::from(end - start)).max().unwrap_or(0);
+        if self.largest_record.get() < longest {
+            self.largest_record.set(longest);
+            self.longest_string.set(longest.min(VALUE_BYTES_MAX as u64));
+        }
+    }
 }
 
 /// The values of [`Extent`] in the current turn, and how the writes in flight may raise them.

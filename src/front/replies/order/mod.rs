@@ -8,7 +8,7 @@
 
 use super::merge::Merge;
 use super::outbox::Outbox;
-use super::plan::{Boundary, Dropped, Flow, InternalPlan, Plan, Purpose, Range, Settled, SpanPlan};
+use super::plan::{Boundary, Dropped, Flow, InternalPlan, Plan, Probe, Purpose, Range, Settled, SpanPlan};
 use super::receivers::Receivers;
 use super::stream;
 use super::tally::Tally;
@@ -19,6 +19,7 @@ use bytes::Bytes;
 use quorate_core::base::{Instant, SharedCounter, SortedMap};
 use quorate_core::wire::hop::Failure;
 use quorate_resp::blob::UPLOAD_LOST;
+use quorate_resp::read;
 use quorate_runtime::io::Fd;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -120,19 +121,33 @@ impl Outcome {
         matches!(self, Outcome::Failed(Failure::Indeterminate | Failure::Unverified))
     }
     /// Decides whether the reply to a blocked command's probe is hidden from the client. Returns the hidden
-    /// outcome, or `None` if the client gets the reply. `is_attempt` means that the probe is the blocked
-    /// command itself. Its reply is hidden if the command may be repeated: after nil, a failure, a refused
-    /// `ONCE` id, or a wrong type.
+    /// outcome, or `None` if the client gets the reply. That of an attempt is hidden if the command may be
+    /// repeated: after nil, a failure, a refused `ONCE` id, or a wrong type.
     #[cold]
-    fn of_probe(&self, range: &Range, is_attempt: bool) -> Option<Dropped> {
+    fn of_probe(&self, range: &Range, probe: Probe) -> Option<Dropped> {
         const REPEATED: [&[u8]; 6] =
             [b"_\r\n", b"$-1\r\n", b"*-1\r\n", b"-EXPIRED ", b"-ERR the client id ", b"-WRONGTYPE"];
         if let Outcome::Failed(why) = self {
             return Some(Dropped::Failed(*why));
         }
         let reply = self.first(range);
-        let is_hidden = !is_attempt || REPEATED.iter().any(|start| reply.starts_with(start));
+        let is_hidden = probe != Probe::Attempt || REPEATED.iter().any(|start| reply.starts_with(start));
         is_hidden.then_some(Dropped::Reply(reply))
+    }
+    /// The elements of the reply to a `Probe::Steps` as replies of their own, and their range.
+    #[cold]
+    fn steps(&self, range: &Range, writes: u32) -> Option<(Outcome, Range)> {
+        let reply = self.first(range);
+        let elements = reply.slice_ref(read::split_line(reply.strip_prefix(b"*")?)?.1);
+        let mut rest = &elements[..];
+        let ends =
+            std::iter::from_fn(|| read::reply(&mut rest).map(|_| (elements.len() - rest.len()) as u32));
+        let ends = Vec::from_iter(ends);
+        let count = ends.len() as u32;
+        Some((
+            Outcome::Replies(elements, ends),
+            Range { first: 0, count, writes: writes.min(count), ..*range },
+        ))
     }
     /// The reply to the first command of a range.
     fn first(&self, range: &Range) -> Bytes {
@@ -306,9 +321,8 @@ pub(crate) struct Line {
     waiting: VecDeque<Plan>,
     /// Set while the ranges at the front of `waiting` are the parts of one command.
     merge: Option<Box<Merge>>,
-    /// Set if the range at the front of `waiting` is a probe for a blocked command. It is true if the probe
-    /// is an attempt, that is, the command itself.
-    probe: Option<bool>,
+    /// Set if the range at the front of `waiting` is a probe.
+    probe: Option<Probe>,
     /// The subscriber counts for the first command of the range at the front of `waiting`.
     receivers: Option<Box<Receivers>>,
     /// The internal commands in flight, such as the fetches of large values. They are served as their answers
@@ -376,7 +390,7 @@ impl Line {
             Some(Plan::Span(SpanPlan(Boundary::Begin { op, needs_every_group }))) => {
                 self.merge = Some(Box::new(Merge::new(op, needs_every_group)));
             }
-            Some(Plan::Span(SpanPlan(Boundary::Probe { is_attempt }))) => self.probe = Some(is_attempt),
+            Some(Plan::Span(SpanPlan(Boundary::Probe(probe)))) => self.probe = Some(probe),
             Some(Plan::Span(SpanPlan(Boundary::Receivers(receivers)))) => self.receivers = Some(receivers),
             Some(Plan::Local { bytes, count: 0 }) => self.flow.remove_queued(bytes.len() as u64),
             Some(Plan::Close | Plan::Abandon) => self.ending = true,
@@ -732,6 +746,19 @@ impl Order {
                         if writes && outcome.is_uncertain() {
                             line.flow.set_last_uncertain(line.answered + u64::from(range.count));
                         }
+                        let steps = match line.probe {
+                            Some(Probe::Steps { writes }) => outcome.steps(range, writes),
+                            _ => None,
+                        };
+                        if let Some((_, Range { count, .. })) = steps {
+                            (line.probe, parts) = (None, parts + 1);
+                            self.answered += u64::from(count);
+                            *line.flow.dropped() = Some(Dropped::Steps(count as usize));
+                            if count == 0 {
+                                return;
+                            }
+                        }
+                        let (outcome, range) = steps.as_ref().map_or((outcome, range), |it| (&it.0, &it.1));
                         let is_probe = line.probe.is_some();
                         let hidden =
                             line.deliver(outcome, range, &mut self.merging, self.is_cut_off, statistics);

@@ -151,16 +151,33 @@ impl Session {
             self.log(context, Event::new(denial.reason.name(), log_context, &denial.object, name.as_bytes()));
             return Err(Refusal::Error(format!("NOPERM {}", denial.text(name, false)).into()));
         }
-        // A key that looks like the stored form of another database's key would reach that database without
-        // `SELECT`.
-        if account.is_restricted
-            && self.settings.database == 0
-            && matches!(command.kind, Kind::Data(op) if op.keys(args.from(first)).any(|key| database::split(key).1 != 0))
-        {
+        if account.is_restricted && self.names_other_database(command, args, first) {
             return Err(Refusal::Error(database::RESERVED_KEY.into()));
         }
         self.login.scope = needs_scope(account, command).then(|| account.clone());
         Ok(())
+    }
+
+    /// Whether `guard` would let a command pass that follows an admitted one, and would neither charge it nor
+    /// give it a scope.
+    pub(crate) fn is_admitted_freely(&self, context: &SessionContext, command: &Command, args: Args) -> bool {
+        let Some(account) = self.login.account.as_ref().filter(|_| self.login.is_guarded) else {
+            return !self.login.is_guarded;
+        };
+        let is_allowed = || {
+            account.user.check(command, args.from(1)).is_ok() && !self.names_other_database(command, args, 1)
+        };
+        self.login.meter.is_none()
+            && context.access.groups.is_empty()
+            && account.user.quota.memory == 0
+            && (!account.is_restricted || is_allowed())
+    }
+
+    /// A key that looks like the stored form of another database's key would reach that database without
+    /// `SELECT`.
+    fn names_other_database(&self, command: &Command, args: Args, first: usize) -> bool {
+        self.settings.database == 0
+            && matches!(command.kind, Kind::Data(op) if op.keys(args.from(first)).any(|key| database::split(key).1 != 0))
     }
 
     /// Whether a connection setup command, such as a subscription, should wait instead of failing while the

@@ -12,7 +12,7 @@
 
 use crate::arguments::Args;
 use crate::replies::order::failure_text;
-use crate::replies::plan::{Boundary, Dropped, Plan, SpanPlan};
+use crate::replies::plan::{Boundary, Dropped, Plan, Probe, SpanPlan};
 use crate::replies::scan;
 use crate::session::groups::{FIRST, Handle};
 use crate::session::local::pubsub::change_of;
@@ -243,9 +243,7 @@ impl Session {
         let submitted = self.submit(context, read, args, counts);
         (self.settings.read_mode, context.counters, self.login.scope) = (mode, counters, scope);
         submitted?;
-        context
-            .plans
-            .insert(context.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Probe { is_attempt: false })));
+        context.plans.insert(context.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Probe(Probe::Question))));
         Ok(())
     }
 
@@ -265,7 +263,7 @@ impl Session {
                 users.is_approved().then_some(()).ok_or(Failure::Behind)
             }),
             Some(Dropped::Failed(why)) => Err(why),
-            None => return,
+            Some(Dropped::Steps(_)) | None => return,
         };
         if outcome.is_ok() {
             users.confirm();

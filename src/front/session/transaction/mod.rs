@@ -429,7 +429,7 @@ impl Session {
 }
 
 /// What the steps can add to the store, and how long their reply can be.
-fn cost(largest: &mut Largest, steps: &[u8]) -> Cost {
+pub(super) fn cost(largest: &mut Largest, steps: &[u8]) -> Cost {
     /// The reply of TIME.
     const TIME_BYTES: usize = 64;
     let mut cost = Cost { growth: 0, reply: reply_size::SMALL_BYTES };

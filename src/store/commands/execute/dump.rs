@@ -230,6 +230,7 @@ pub(crate) fn restore(
         .map_err(|_| CommandError::text("ERR Invalid TTL value, must be >= 0"))?;
     let deadline = (0 < ttl).then(|| Stamp((base + ttl).min(i64::MAX as u64)));
     let mut pieces = decode(state, payload)?;
+    super::keys::free_orphans(state);
     if deadline.is_some_and(|deadline| deadline <= state.now) {
         if state.remove(key) {
             state.notify(Class::Generic, "del", key);
@@ -329,7 +330,7 @@ fn prepare(state: &mut State, piece: &mut Piece) -> Outcome {
     }
 }
 
-/// Creates a set, a sorted set or a large hash from all `Piece::Elements` in the order of its tree, which fills one page after another.
+/// Creates a list, a set, a sorted set or a large hash from all `Piece::Elements` in the order of its tree, which fills one page after another.
 /// Returns false if the pieces must be added one by one instead.
 fn store_sorted(state: &mut State, key: &[u8], pieces: &[Piece]) -> bool {
     let elements = pieces.iter().filter_map(|piece| match piece {
@@ -338,6 +339,11 @@ fn store_sorted(state: &mut State, key: &[u8], pieces: &[Piece]) -> bool {
     });
     let is_plain = level::V6 <= state.level && state.crdt.is_none();
     let kind = match elements.clone().next().filter(|_| is_plain) {
+        Some((Collection::List, _)) => {
+            let values = elements.flat_map(|(_, words)| words).map(Vec::as_slice);
+            Editor::replacing(state, key, Type::List).push_all(0, values);
+            return true;
+        }
         Some((Collection::Set, _)) => Type::Set,
         Some((Collection::SortedSet, _)) => Type::SortedSet,
         // Only `HSET` asks the indexes whether they can take a hash.

@@ -23,12 +23,15 @@ use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::batch::{Args, Command, Frame, Frames};
 use quorate_resp::reply::{Version, Writer};
-use quorate_resp::transaction::{FLAG_SHARE, LITERAL, TIME, Ticket, stopped};
+use quorate_resp::transaction::{FLAG_ENDS, FLAG_SHARE, LITERAL, TIME, Ticket, stopped};
 use std::mem::take;
 
 /// A transaction of up to this many steps with short replies needs no check of its reply size. Changing it
 /// needs a new feature level.
 const CERTAIN_STEPS_MAX: usize = 64;
+/// A step with `FLAG_ENDS` does not run behind more bytes of replies, so that `ONCE` can record them all.
+/// Changing it needs a new feature level.
+const ENDED_ABOVE: usize = 64 << 10;
 
 /// WATCH key...
 pub(crate) fn watch(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -122,8 +125,14 @@ fn run_steps(
     let memory_max = state.entry.memory_max;
     // Reset the work count, so that other clients' commands in this entry cannot cut the transaction short.
     let mut other_work = if level::V4 <= state.level { take(&mut state.entry.work) } else { 0 };
-    for step in steps {
+    for (index, step) in steps.enumerate() {
         let mut used = replies.as_ref().map_or(0, |replies| replies.bytes.len() - start);
+        let may_end = step.flags & FLAG_ENDS != 0 && level::V6 <= state.level && limits == Limits::Stop;
+        if may_end && let Some(replies) = replies.as_deref_mut().filter(|_| ENDED_ABOVE < used) {
+            shorten(&mut replies.bytes, start, index);
+            break;
+        }
+        let reply_at = start + used;
         match (step.command_at(state.level), replies.as_deref_mut()) {
             (Some(command), None) if command.op.is_read() => {}
             (Some(command), replies) => {
@@ -149,9 +158,23 @@ fn run_steps(
             (None, None) => {}
         }
         collect::after_command(state);
+        if may_end
+            && let Some(replies) = replies.as_deref_mut().filter(|it| it.bytes[reply_at..] == *b"_\r\n")
+        {
+            replies.bytes.truncate(reply_at);
+            shorten(&mut replies.bytes, start, index);
+            break;
+        }
     }
     state.entry.memory_max = memory_max;
     state.entry.work += other_work;
+}
+
+/// Corrects the header of the array at `start`, which has got only `count` elements.
+#[cold]
+fn shorten(reply: &mut Vec<u8>, start: usize, count: usize) {
+    let digits = reply[start + 1..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+    reply.splice(start + 1..start + 1 + digits, count.to_string().into_bytes());
 }
 
 /// Whether the command is a share of a transaction across partitions that a limit could stop although `Mode::Check` has admitted it.

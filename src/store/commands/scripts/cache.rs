@@ -60,8 +60,12 @@ pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outc
     }
     let (all, old) = (fields(state).map_or(&[][..], Fields::items), stored(state, sha));
     let mut count = all.len() + usize::from(old.is_none());
-    let mut bytes =
-        all.iter().map(|field| field.value().len()).sum::<usize>() + value.len() - old.map_or(0, <[u8]>::len);
+    // The weight is an upper bound, which saves a pass over all scripts while it is below the limit.
+    let mut bytes = fields(state).map_or(0, Fields::weight) as usize + value.len();
+    if BYTES_MAX < bytes {
+        bytes = all.iter().map(|field| field.value().len()).sum::<usize>() + value.len();
+    }
+    bytes -= old.map_or(0, <[u8]>::len);
     let (mut evicted, mut last) = (Vec::new(), None);
     while SCRIPTS_MAX < count || BYTES_MAX < bytes {
         let Some(field) = oldest_after(all, last) else {

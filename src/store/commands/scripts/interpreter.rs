@@ -25,6 +25,7 @@ use quorate_core::base::level;
 use quorate_lua::RestorePoint;
 use quorate_resp::batch::Args;
 use quorate_resp::blob::is_reference;
+use std::cell::Cell;
 
 /// An error that a script raises is cut after this many characters.
 const ERROR_CHARS_MAX: usize = 4096;
@@ -40,6 +41,31 @@ fn compile_sandbox() -> Vec<u8> {
         .into_function()
         .expect("the sandbox compiles")
         .dump(false)
+}
+
+thread_local! {
+    static COMPILER: Cell<Option<(Lua, RestorePoint)>> = const { Cell::new(None) };
+}
+
+/// Calls `body` with a Lua state that has no libraries and is as new. Creating one takes longer than compiling a
+/// short script, so from feature level 6 on it is rolled back and used again. A `Budget` must exist.
+pub(super) fn with_compiler<R>(level: u64, body: impl FnOnce(&Lua) -> R) -> R {
+    let new = || {
+        let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).expect("a Lua state without libraries");
+        lua.gc_stop();
+        lua
+    };
+    if level < level::V6 {
+        return body(&new());
+    }
+    let (lua, restore_point) = COMPILER.take().unwrap_or_else(|| {
+        let lua = new();
+        let restore_point = RestorePoint::take(&lua, 0).expect("a new state is idle");
+        (lua, restore_point)
+    });
+    let result = body(&lua);
+    COMPILER.set(restore_point.restore().then_some((lua, restore_point)));
+    result
 }
 
 /// Compiles a script's source text. It refuses bytecode.
@@ -68,9 +94,7 @@ pub(super) struct Bytecode {
 
 impl Bytecode {
     pub fn of(budget: &Budget, source: &Source, level: u64) -> Result<Bytecode, CommandError> {
-        let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).expect("a Lua state without libraries");
-        lua.gc_stop();
-        let bytes = compile(&lua, budget, &source.text)?.dump(false);
+        let bytes = with_compiler(level, |lua| compile(lua, budget, &source.text).map(|it| it.dump(false)))?;
         Ok(Bytecode { bytes, steps: budget.steps(), globals: Globals::of(&source.text, level) })
     }
 }

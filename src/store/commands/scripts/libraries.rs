@@ -1,7 +1,7 @@
 //! Redis's libraries `bit`, `cmsgpack` and `struct`, from feature level 4 on. `libraries.lua` is their Lua side.
 
 use super::natives::{NATIVE_STEPS, catchable, native};
-use super::{msgpack, structs};
+use super::{gsub, msgpack, structs};
 use mlua::{Lua, LuaString, Table};
 use quorate_core::base::level;
 
@@ -12,27 +12,34 @@ pub(super) struct Globals {
     has_libraries: bool,
     /// Whether `server` is another name of `redis`, as in Valkey.
     has_server: bool,
+    has_native_gsub: bool,
 }
 
 impl Globals {
     /// The number of values of `index`.
-    pub const COUNT: usize = 4;
+    pub const COUNT: usize = 8;
 
     pub fn of(script: &[u8], level: u64) -> Globals {
         let names = |name: &str| memchr::memmem::find(script, name.as_bytes()).is_some();
         Globals {
             has_libraries: level::V4 <= level && ["bit", "cmsgpack", "struct"].into_iter().any(names),
             has_server: level::V6 <= level && names("server"),
+            has_native_gsub: level::V6 <= level && names("gsub"),
         }
     }
 
     pub fn index(self) -> usize {
-        usize::from(self.has_libraries) | usize::from(self.has_server) << 1
+        usize::from(self.has_libraries)
+            | usize::from(self.has_server) << 1
+            | usize::from(self.has_native_gsub) << 2
     }
 
     pub fn add(self, lua: &Lua) -> mlua::Result<()> {
         if self.has_server {
             lua.globals().raw_set("server", lua.globals().raw_get::<Table>("redis")?)?;
+        }
+        if self.has_native_gsub {
+            gsub::add(lua)?;
         }
         if self.has_libraries { add_libraries(lua) } else { Ok(()) }
     }

@@ -18,6 +18,7 @@ pub(crate) mod cache;
 mod calls;
 mod cjson;
 mod convert;
+mod gsub;
 mod interpreter;
 mod libraries;
 mod memory;
@@ -174,7 +175,7 @@ fn is_too_full(state: &State, flags: Flags, args: Args<'_>) -> bool {
 /// Compiles a new script, and charges for that.
 fn check(state: &mut State, op: Op, script: &[u8], reply: &mut Reply<'_>) -> Result<Source, CommandError> {
     let budget = Budget::new(state.level, START_STEPS);
-    let source = Source::check(script, &budget);
+    let source = Source::check(script, &budget, state.level);
     account(state, op, budget.steps() + COMPILE_STEPS * script.len() as u64, reply);
     source
 }

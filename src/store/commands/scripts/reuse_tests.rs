@@ -7,7 +7,7 @@
 use super::pool;
 use super::tests::ask;
 use crate::tests::support::{keyspace, store_at};
-use quorate_core::base::level::{V4, V5};
+use quorate_core::base::level::{V4, V5, V6};
 use std::rc::Rc;
 
 /// Scripts that leave traces in the Lua state. The flag says whether those can be undone.
@@ -89,6 +89,26 @@ fn a_blank_interpreter_keeps_no_trace_of_other_scripts() {
     pool::clear();
     let [first, second, third] = [(); 3].map(|()| run(&many_strings));
     assert_eq!((&*first.0, &second, &third, pool::clear()), (":1500", &first, &first, (1, 0)));
+}
+
+#[test]
+fn compiling_costs_the_same_after_other_scripts() {
+    let cost = |script: &str| {
+        let mut store = store_at(V6);
+        pool::clear();
+        (ask(&mut store, &["EVAL", script, "0"]), keyspace(&mut store).state.entry.work)
+    };
+    let names = |count| format!("return #{{{}}}", String::from_iter((0..count).map(|n| format!("'s{n}',"))));
+    let deep = format!("return {}1{}", "(".repeat(150), ")".repeat(150));
+    let scripts = [PROBE, &names(300), &names(3000), &deep, "return ((", "return 1"];
+    let in_new_thread = |script| std::thread::scope(|scope| scope.spawn(|| cost(script)).join().unwrap());
+    let expected = scripts.map(in_new_thread);
+    for other in scripts {
+        for (script, expected) in scripts.into_iter().zip(&expected) {
+            cost(other);
+            assert_eq!(&cost(script), expected, "{script:.40} after {other:.40}");
+        }
+    }
 }
 
 #[test]

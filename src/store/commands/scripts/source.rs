@@ -8,9 +8,8 @@
 //! Lua compiles the original first, so the code here sees only valid programs, of limited depth. Line numbers stay the same.
 
 use super::budget::Budget;
-use super::interpreter::compile;
+use super::interpreter::{compile, with_compiler};
 use crate::error::CommandError;
-use mlua::{Lua, LuaOptions, StdLib};
 use quorate_core::base::Arrange;
 use quorate_core::limits::KIB;
 use std::ops::Range;
@@ -45,19 +44,19 @@ pub(super) fn compile_error(cause: &str) -> CommandError {
 
 impl Source {
     /// Checks that the script compiles, and rewrites it.
-    pub fn check(script: &[u8], budget: &Budget) -> Result<Source, CommandError> {
+    pub fn check(script: &[u8], budget: &Budget, level: u64) -> Result<Source, CommandError> {
         if SCRIPT_BYTES_MAX < script.len() {
             return Err(CommandError::limit(format!(
                 "ERR the script has {} bytes, above the limit of {SCRIPT_BYTES_MAX}; pass data in ARGV",
                 script.len()
             )));
         }
-        let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).expect("a Lua state without libraries");
-        lua.gc_stop();
-        compile(&lua, budget, shebang(script)?.0)?;
-        let source = Source::of_checked(script)?;
-        compile(&lua, budget, &source.text)?;
-        Ok(source)
+        with_compiler(level, |lua| {
+            compile(lua, budget, shebang(script)?.0)?;
+            let source = Source::of_checked(script)?;
+            compile(lua, budget, &source.text)?;
+            Ok(source)
+        })
     }
 
     /// Rewrites a script that has passed `check` before.

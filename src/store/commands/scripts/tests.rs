@@ -12,7 +12,7 @@ use crate::tests::transactions::{restore, snapshot};
 use crate::{Replies, Store};
 use quorate_core::base::Stamp;
 use quorate_core::base::hex::to_hex;
-use quorate_core::base::level::{V3, V4};
+use quorate_core::base::level::{V3, V4, V6};
 
 pub(super) const NOW: Stamp = Stamp(1_795_000_000_123);
 
@@ -52,6 +52,34 @@ fn the_sandbox_has_exactly_these_globals() {
     let mut store = Store::new(OPTIONS);
     ask(&mut store, &["EVAL", "string.kept = 1 rawset(_G, 'kept', 1)", "0"]);
     assert_eq!(ask(&mut store, &["EVAL", "return string.kept or rawget(_G, 'kept')", "0"]), "nil");
+}
+
+#[test]
+fn the_native_gsub_gives_the_results_of_that_of_the_sandbox() {
+    let patterns =
+        ["", "%a+", "^a", "a-", "(%a)(%d?)", "()b", "%b()", "x*", "$", "%f[%w]%w", "(", "[a", "(a)%1"];
+    let replacements = [
+        "''",
+        "'<%0|%1%%%x%'",
+        "'%2'",
+        "{a = 1.5, b = false, ab = 'x', [2] = 'two'}",
+        "{a = {}}",
+        "string.upper",
+        "function(...) return select('#', ...) > 1 and table.concat({...}, ',') or nil end",
+        "function() error('thrown', 0) end",
+    ];
+    for (pattern, replacement) in patterns.into_iter().flat_map(|it| replacements.map(|other| (it, other))) {
+        let script = format!(
+            "local all = {{}} for _, text in ipairs({{'', 'aab1 (b) ab', 'b\\0aa'}}) do
+                local ok, result, count = pcall(string.gsub, text, '{pattern}', {replacement})
+                all[#all + 1] = {{tostring(ok), result, count}}
+            end return all"
+        );
+        assert_eq!(eval_at(V6, &script), eval_at(V4, &script), "{pattern} {replacement}");
+    }
+    for costly in ["('a'):rep(1e5):gsub('a*b', '')", "('a'):rep(1e5):gsub('.', ('x'):rep(1e4))"] {
+        assert!(eval_at(V6, &format!("return pcall(function() return {costly} end)")).contains("exceeded"));
+    }
 }
 
 #[test]

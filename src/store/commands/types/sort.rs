@@ -286,14 +286,14 @@ fn store(state: &mut State, key: &[u8], elements: &Members) -> Outcome {
     let bytes: u64 = elements.iter().map(|(element, _)| COPY_BYTES + element.len() as u64).sum();
     state.admit_growth(bytes.saturating_sub(state.peek(key).map_or(0, Record::size)))?;
     let mut list = Editor::replacing(state, key, Type::List);
-    for (rank, (element, _)) in elements.iter().enumerate() {
-        if needs_chunks(element) {
+    let mut rest = elements.iter().map(|(element, _)| element).peekable();
+    while rest.peek().is_some() {
+        list.push_all(0, std::iter::from_fn(|| rest.next_if(|element| !needs_chunks(element))));
+        if let Some(element) = rest.next() {
             let mut large = Builder::default();
             large.push(list.state, element);
             let reference = large.finish(list.state);
-            list.insert_at(0, rank, &reference);
-        } else {
-            list.insert_at(0, rank, element);
+            list.push_all(0, std::iter::once(&reference[..]));
         }
     }
     list.finish(Class::List, "sortstore");

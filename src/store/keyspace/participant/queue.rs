@@ -12,7 +12,7 @@ use super::table::{self, Open, Phase};
 use super::{Keyspace, bare};
 use quorate_core::base::{Arrange, level};
 use quorate_resp::coordination::locks::Locks;
-use quorate_resp::coordination::{Id, PartKind, Status};
+use quorate_resp::coordination::{COORDINATOR_BYTES, Id, PartKind, Status};
 
 /// The step under which a refusal is recorded.
 const REFUSAL_STEP: u32 = 0;
@@ -110,7 +110,11 @@ impl Keyspace {
         let is_stuck = late.iter().any(|holder| holder.is_stuck(now));
         late.retain(|holder| holder.is_stuck(now) == is_stuck);
         if late.is_empty() {
-            return Some(self.timed_reply(Status::Wait, 0, |_| ()));
+            let is_foreign = |(other, _): (&Id, _)| other[..COORDINATOR_BYTES] != id[..COORDINATOR_BYTES];
+            return Some(match level::V6 <= self.state.level && self.rivals(id, own).any(is_foreign) {
+                true => self.timed_reply(Status::Wait, 1, |out| out.integer(1)),
+                false => self.timed_reply(Status::Wait, 0, |_| ()),
+            });
         }
         let is_kept = |lock: &u64| late.iter().any(|holder| holder.terms.locks.excludes_declared(&[*lock]));
         let kept = Locks::new(own.terms.locks.as_slice().iter().copied().filter(is_kept).collect());

@@ -262,11 +262,14 @@ impl Node {
         }
     }
 
+    #[inline]
     pub(crate) fn insert(&mut self, index: usize, Entry { key, value }: Entry<'_>) {
         self.data.reserve(LENGTH_BYTES + key.name.len() + value.len());
         self.data.extend_from_slice(&(value.len() as u32).to_le_bytes());
         let slot = Slot { order: key.order, at: self.data.len() as u32, name_len: key.name.len() as u32 };
-        self.data.extend_from_slice(key.name);
+        if !key.name.is_empty() {
+            self.data.extend_from_slice(key.name);
+        }
         self.data.extend_from_slice(value);
         self.slots.insert(index, slot);
         self.bytes += ENTRY_BYTES + key.name.len() + value.len();
@@ -352,11 +355,26 @@ impl Node {
         *self = self.copy(0..self.len());
     }
     fn copy(&self, indices: Range<usize>) -> Node {
-        let entries = indices.map(|index| self.entry(index));
-        let bytes = entries.clone().map(|entry| LENGTH_BYTES + entry.key.name.len() + entry.value.len());
-        let (slots, data) = (Vec::with_capacity(entries.len()), Vec::with_capacity(bytes.sum()));
-        let mut node = Node { slots, data, ..Node::new(self.height) };
-        entries.for_each(|entry| node.insert(node.len(), entry));
+        let span = |slot: &Slot| slot.at as usize - LENGTH_BYTES..self.value_range(*slot).end;
+        let mut slots = self.slots[indices].to_vec();
+        let mut data = Vec::with_capacity(slots.iter().map(|slot| span(slot).len()).sum());
+        // Entries that have arrived in their order are copied together.
+        let mut run = 0..0;
+        for slot in &mut slots {
+            let span = span(slot);
+            if span.start != run.end {
+                data.extend_from_slice(&self.data[std::mem::replace(&mut run, span.start..span.start)]);
+            }
+            slot.at = (data.len() + run.len() + LENGTH_BYTES) as u32;
+            run.end = span.end;
+        }
+        data.extend_from_slice(&self.data[run]);
+        let bytes = data.len() + (ENTRY_BYTES - LENGTH_BYTES) * slots.len();
+        let mut node = Node { total: slots.len(), bytes, slots, data, ..Node::new(self.height) };
+        if !self.is_leaf() || self.has_references() {
+            node.total = node.entries().map(|entry| self.count_of(entry.value)).sum();
+            node.references = node.entries().map(|entry| self.count_reference(entry.value)).sum();
+        }
         node
     }
 
@@ -374,8 +392,8 @@ impl Node {
             _ => 4,
         };
         let mut bytes = 0;
-        let left = self.entries().take_while(|entry| {
-            bytes += ENTRY_BYTES + entry.key.name.len() + entry.value.len();
+        let left = self.slots.iter().take_while(|slot| {
+            bytes += ENTRY_BYTES + self.value_range(**slot).end - slot.at as usize;
             bytes <= self.bytes * eighths / 8
         });
         Some(left.count().clamp(part_min, self.len() - part_min))

@@ -180,6 +180,32 @@ fn pipelines_that_share_a_key_take_five_entries_in_two_groups_and_overlap() {
     assert_eq!(cluster.entries, 6 * 5);
 }
 
+#[test]
+fn a_cluster_client_saves_the_round_of_ordering_until_it_meets_another_coordinator() {
+    let (mut cluster, [_, plain, _]) = three_with_pipelines(level::NEWEST);
+    cluster.members[0].front_end.driver.port = Some(CLUSTER_PORT);
+    let direct = cluster.connect(0);
+    cluster.ask(direct, "GET c; GET d; GET c");
+    let entries_of_a_pipeline = |cluster: &mut Cluster| {
+        cluster.run_for(200);
+        let before = cluster.entries;
+        cluster.ask(direct, "SET c 0; SET d 0");
+        cluster.entries - before
+    };
+    assert_eq!(entries_of_a_pipeline(&mut cluster), 4);
+    cluster.stalled = vec![(1, 1)];
+    cluster.send(plain, "INCR c; INCR d");
+    cluster.run_for(5);
+    cluster.send(direct, "INCR d; INCR c");
+    cluster.run_for(5);
+    cluster.stalled.clear();
+    assert_eq!([plain, direct].map(|client| cluster.wait(client, 2)), [":1 :1", ":2 :2"]);
+    assert_eq!(entries_of_a_pipeline(&mut cluster), 7);
+    cluster.run_for(10_000);
+    assert_eq!(entries_of_a_pipeline(&mut cluster), 4);
+    cluster.check();
+}
+
 /// Clients whose next pipelines go to the coordinator, because their last ones went to several partitions.
 fn three_with_pipelines(level: u64) -> (Cluster, [Client; 3]) {
     let (mut cluster, clients) = three(level);

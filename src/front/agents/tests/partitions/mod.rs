@@ -20,6 +20,8 @@ use quorate_resp::read;
 use quorate_store::{HashKey, Keyspace, Replies, Store};
 use std::borrow::BorrowMut;
 
+const CLUSTER_PORT: u16 = 7;
+
 /// A node and one of its connections.
 type Client = (usize, Fd);
 
@@ -85,7 +87,8 @@ impl Member {
         transactions.scatter.set(quorate_store::scatter).unwrap();
         let (dispatcher, collector) =
             exchange::connect(64, &routes, &[Arc::new(NoDoorbell) as Arc<dyn Doorbell>]).0.remove(0);
-        let front_end = FrontEnd::of(Options::at("x"), View { node: NodeId(node), ..view() });
+        let options = Options { cluster_port: Some(CLUSTER_PORT), ..Options::at("x") };
+        let front_end = FrontEnd::of(options, View { node: NodeId(node), ..view() });
         let (take, reply) = (
             front_end.take.routing(routes, 0).dispatching(dispatcher),
             front_end.reply.collecting(collector),

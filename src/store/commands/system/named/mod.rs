@@ -33,12 +33,13 @@ use quorate_core::limits::{BATCH_REPLIES_MAX, REPLIES_MADE_MAX};
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::acl::decode_number;
-use quorate_resp::batch::{Code, Command, EXTENDED, FLAG_RESP3, Frames, write_frame};
+use quorate_resp::batch::{Code, Command, EXTENDED, FLAG_RESP3, FLAGS_DATABASE, Frames, write_frame};
 use quorate_resp::blob::{CHUNK_BYTES, is_reference, mark_values};
+use quorate_resp::command::Flags;
 use quorate_resp::coordination::UNRECORDED;
 use quorate_resp::named::{Name, Owner};
 use quorate_resp::reply::Version;
-use quorate_resp::transaction::LITERAL;
+use quorate_resp::transaction::{FLAG_ENDS, LITERAL};
 
 /// A reply of at most this many bytes is sent however long the other replies of its batch are.
 const SMALL_BYTES: usize = 64;
@@ -210,12 +211,9 @@ fn with_resp3_steps(command: &Command<'_>) -> Option<Vec<u8>> {
     let (ticket, mut steps) = (args.next()?, Frames::new(args.next()?));
     let (mut rewritten, mut frame) = (Vec::new(), Vec::new());
     for step in steps.by_ref() {
-        write_frame(
-            &mut rewritten,
-            step.code(),
-            FLAG_RESP3 | step.flags & quorate_resp::batch::FLAGS_DATABASE,
-            step.args(),
-        );
+        let can_block = || step.command().is_some_and(|step| step.op.flags().has(Flags::BLOCKING));
+        let kept = FLAGS_DATABASE | if step.flags & FLAG_ENDS != 0 && can_block() { FLAG_ENDS } else { 0 };
+        write_frame(&mut rewritten, step.code(), FLAG_RESP3 | step.flags & kept, step.args());
     }
     write_frame(&mut frame, Op::Exec as u8, FLAG_RESP3, [ticket, &rewritten].into_iter());
     steps.is_clean().then_some(frame)
