@@ -171,7 +171,8 @@ impl Cluster {
     pub fn start_apart(name: &str, count: usize, network: &Network, more: &[&str]) -> Cluster {
         let hosts: Vec<String> = (1..=count).map(|node| network.host(node)).collect();
         let plaintext = (!more.contains(&"--tls")).then_some("--plaintext");
-        let mut cluster = Cluster::init_on(name, count, &hosts, &[more, plaintext.as_slice()].concat());
+        let flags = [more, plaintext.as_slice(), &["--trust-nodes"]].concat();
+        let mut cluster = Cluster::init_on(name, count, &hosts, &flags);
         (1..=count).for_each(|node| cluster.place(node, network));
         cluster.elected()
     }

@@ -3,6 +3,8 @@
 //! end would send.
 
 use super::harness::{Cluster, Reply, Run, await_true, http_exchange, quorate_in};
+use super::root::Network;
+use quorate_runtime::io::scratch::Scratch;
 use std::path::PathBuf;
 
 /// The `--group` argument for the protected class: its name, protocol and key prefix.
@@ -100,6 +102,69 @@ fn a_compromised_node_of_a_new_cluster_changes_nothing() {
     (1..=4).for_each(|node| cluster.start_node(node));
     (1..=4).for_each(|node| cluster.await_status(node, "/readyz", 200));
     attack(&cluster);
+}
+
+#[test]
+fn init_turns_zero_trust_on_for_byzantine_tolerant_classes_on_real_hosts() {
+    let scratch = Scratch::new("trust-init");
+    for (at, (flags, is_on)) in [
+        ("--hosts a,b,c,d --protocol pbft", true),
+        ("--hosts a,b,c,d --group rules:honeybadger:rules:", true),
+        ("--hosts a,b,c,d --protocol pbft --trust-nodes", false),
+        ("--hosts a,b,c,d", false),
+        ("--hosts a,b,c,d --zero-trust", true),
+        ("--hosts 127.0.0.1,127.0.0.2,127.0.0.3,localhost --protocol pbft", false),
+        ("--nodes 4 --protocol pbft", false),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        quorate_in(scratch.path(), format!("init --dir {at} --segment-bytes 4MiB {flags}")).succeed();
+        assert_eq!(scratch.path().join(format!("{at}/operator.token")).exists(), is_on, "{flags}");
+    }
+}
+
+#[test]
+fn real_hosts_get_a_byzantine_tolerant_class_only_after_a_choice_about_trust() {
+    let Some(network) = Network::make(4) else { return };
+    let cluster = Cluster::start_apart(
+        "trust-choice",
+        4,
+        &network,
+        &["--clients", "1", "--group", "notes:raft:notes:"],
+    );
+    cluster.await_all();
+    let create = "groups create --name rules --protocol pbft --prefix rules:";
+    for change in
+        [create, "groups set-protocol --name notes --to pbft", "adapt permit --name notes --to pbft"]
+    {
+        let (code, _, said) = cluster.ctl(change);
+        assert!(
+            code == Some(2) && said.contains("ctl trust enable") && said.contains("--trust-nodes"),
+            "{said}"
+        );
+    }
+    cluster.ctl_ok("groups set-protocol --name notes --to pbft --trust-nodes --dry-run");
+    assert_eq!(cluster.ctl_ok("trust status")["zero_trust"], false);
+    cluster.ctl_ok("trust enable");
+    assert_eq!(cluster.served(4, "SET notes:a 1"), Reply::ok());
+    cluster.ctl_ok(create);
+    cluster.ctl_ok("groups set-protocol --name notes --to pbft");
+    for line in ["SET rules:a forged", "SET notes:a forged"] {
+        assert!(cluster.ask(4, line).is_error("NOPERM"), "{line}");
+    }
+}
+
+#[test]
+fn zero_trust_can_precede_the_first_byzantine_tolerant_class_and_its_client() {
+    let mut cluster = Cluster::init("trust-early", 5).serving();
+    cluster.ctl_ok("members remove --id 5");
+    cluster.kill(5);
+    cluster.ctl_ok("trust enable");
+    cluster.ctl_command("members add-client --id 64 --key-file client-64.key").succeed();
+    cluster.ctl_ok("groups create --name rules --protocol pbft --prefix rules:");
+    assert!(cluster.ask(4, "SET rules:a forged").is_error("NOPERM"));
+    assert_eq!(cluster.served(4, "SET open 1"), Reply::ok());
 }
 
 #[test]

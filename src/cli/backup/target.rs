@@ -138,7 +138,6 @@ impl<'a> Target<'a> {
         let regions = keeps_regions.then(|| keep_regions(manifest, locations, init.nodes, &mut groups));
         let mut topology = Topology {
             has_same_ports: args.same_ports,
-            is_restored: true,
             needs_password: protections.needs_password,
             addresses: Vec::new(),
             policies: locations.new_policies(manifest, usual),

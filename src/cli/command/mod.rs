@@ -50,9 +50,12 @@ enum Command {
         /// With --join: the region of the new node, in a cluster with regions
         #[arg(long, value_name = "NAME", requires = "join", value_parser = quorate_runtime::config::regions::name)]
         region: Option<String>,
-        /// Let no node change a Byzantine-tolerant class: only native clients write to it. Creates at least one
+        /// Let no node change a Byzantine-tolerant class: only native clients write to it. Creates at least one [default: with such a class beyond loopback]
         #[arg(long, conflicts_with = "join")]
         zero_trust: bool,
+        /// Leave zero trust off beyond loopback: any one node can then write all keys and change users
+        #[arg(long, conflicts_with_all = ["join", "zero_trust"])]
+        trust_nodes: bool,
         /// Give every host the ports of node 1
         #[arg(long, requires = "hosts", conflicts_with = "join")]
         same_ports: bool,
@@ -217,20 +220,19 @@ impl Cli {
 
     fn run(&self) -> Result<(), Failure> {
         match &self.command {
-            Command::Init { args, topology, region, zero_trust, same_ports } => {
+            Command::Init { args, topology, region, zero_trust, trust_nodes, same_ports } => {
                 let topology = &init::topology::Topology { has_same_ports: *same_ports, ..topology.clone() };
-                let (args, topology) = &init::with_trust(args, topology, *zero_trust);
+                let choice = (*zero_trust || *trust_nodes).then_some(*zero_trust);
                 match (&args.join, &topology.regions) {
                     (Some(of), _) => join::run(region.as_deref(), &self.typed, args, of, self.output),
                     (None, Some(regions)) => {
                         let args = regions
                             .with_all_nodes(args, self.typed.contains(&"nodes").then_some(args.nodes))?;
-                        init::run(&args, topology, self.output)
+                        init::run(&args, topology, choice, self.output)
                     }
-                    _ if self.typed.contains(&"nodes") => {
-                        init::hosts::check_count(args).and_then(|()| init::run(args, topology, self.output))
-                    }
-                    _ => init::run(args, topology, self.output),
+                    _ if self.typed.contains(&"nodes") => init::hosts::check_count(args)
+                        .and_then(|()| init::run(args, topology, choice, self.output)),
+                    _ => init::run(args, topology, choice, self.output),
                 }
             }
             Command::Install(args) => crate::install::run(args, self.output),

@@ -39,6 +39,8 @@ pub(crate) struct PermitArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=16))]
     rounds: u8,
     #[command(flatten)]
+    trust: super::trust::ChoiceArgs,
+    #[command(flatten)]
     access: AccessArgs,
 }
 
@@ -56,7 +58,8 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     match ask {
         None | Some(AdaptAsk::Status) => return status(target.addresses, target.access, output),
-        Some(AdaptAsk::Permit(PermitArgs { name, to, rounds, access })) => {
+        Some(AdaptAsk::Permit(PermitArgs { name, to, rounds, trust, access })) => {
+            trust.check(name, *to, target, access)?;
             let survey = target.survey(true, access)?;
             let switches = permit::plan(&survey, name, *to, usize::from(*rounds))?;
             let token = token(access.token_file.as_ref())?;

@@ -93,6 +93,8 @@ pub(super) struct CreateArgs {
     #[arg(long, value_name = "NAME", value_parser = regions::name)]
     leader_region: Option<String>,
     #[command(flatten)]
+    trust: trust::ChoiceArgs,
+    #[command(flatten)]
     access: AccessArgs,
 }
 
@@ -226,6 +228,7 @@ pub(super) fn run(
                     args.prefix
                 );
             }
+            args.trust.check(&args.name, args.protocol, target, &args.access)?;
             let definition = Definition {
                 name: args.name.clone(),
                 protocol: args.protocol,

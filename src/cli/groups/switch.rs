@@ -24,6 +24,8 @@ pub(crate) struct SwitchArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    trust: super::trust::ChoiceArgs,
+    #[command(flatten)]
     pub(super) access: AccessArgs,
 }
 
@@ -33,7 +35,8 @@ pub(super) fn run(
     token: Token,
     output: Output,
 ) -> Result<(), Failure> {
-    let SwitchArgs { name, to, dry_run, access } = args;
+    let SwitchArgs { name, to, dry_run, trust, access } = args;
+    trust.check(name, *to, target, access)?;
     let outcome = target.submit(&Request::Switch(name.clone(), *to), *dry_run, (access, token), output)?;
     if *dry_run {
         print_plan(&outcome.plan, output);

@@ -1,24 +1,61 @@
 //! `quorate ctl trust`: turns on zero trust, and signs the users, client rules and healing mode, which nodes
 //! can then no longer change.
 
-use super::Target;
 use super::layout::{self, HowArgs};
+use super::{AccessArgs, Target};
 use crate::exit::{Exit, Failure};
 use crate::files::{operator_token_file, sync_dir};
 use crate::output::Output;
-use clap::Subcommand;
 use clap::builder::PossibleValuesParser;
+use clap::{Args, Subcommand};
+use quorate_consensus::ProtocolKind;
 use quorate_control::members::survey::{self, Survey};
 use quorate_control::members::{Request, Trust};
 use quorate_core::base::NodeId;
 use quorate_core::crypto::SigningKey;
 use quorate_resp::acl::{decode_list, hash_password};
-use quorate_runtime::config::HealingMode;
+use quorate_runtime::config::{HealingMode, is_local};
 use quorate_runtime::http::client::HTTP_TIMEOUT;
 use quorate_runtime::http::token::{self, Token};
 use quorate_runtime::io::entropy::random_bytes;
 use serde_json::{Value, json};
 use std::path::PathBuf;
+
+/// The choice that a command needs before it makes a class Byzantine-tolerant.
+#[derive(Args, Debug)]
+pub(super) struct ChoiceArgs {
+    /// Allow a Byzantine-tolerant protocol beyond loopback without zero trust: any one node can then write the class's keys
+    #[arg(long)]
+    trust_nodes: bool,
+}
+
+impl ChoiceArgs {
+    /// Refuses to give a class such a protocol on real hosts while every node may write to it. Zero trust
+    /// changes how applications connect, so it is never turned on as a side effect.
+    pub(super) fn check(
+        &self,
+        name: &str,
+        protocol: ProtocolKind,
+        target: &Target<'_>,
+        access: &AccessArgs,
+    ) -> Result<(), Failure> {
+        let peers =
+            target.config.iter().flat_map(|config| &config.cluster.members).map(|member| &member.peer);
+        let is_on_loopback = peers.chain(target.addresses).all(|address| is_local(address));
+        if self.trust_nodes || is_on_loopback || !protocol.capabilities().is_byzantine() {
+            return Ok(());
+        }
+        let catalog = target.survey(false, access)?.catalog;
+        if catalog.policy().is_some() || catalog.named(name).is_some_and(|class| class.protocol == protocol) {
+            return Ok(());
+        }
+        Err(Failure::usage(format!(
+            "zero trust is off, so one compromised node could write all keys of {name:?} even under {}; run `quorate ctl trust enable` \
+             first, or pass --trust-nodes",
+            protocol.title()
+        )))
+    }
+}
 
 /// The subcommands of `quorate ctl trust`.
 #[derive(Subcommand, Debug)]
@@ -109,7 +146,8 @@ fn enable(how: &HowArgs, target: &Target<'_>, mut token: Token, output: Output) 
     if let Some(config) = target.config.filter(|_| known.is_none() && !how.dry_run) {
         // Do a dry run first. A refused change must leave no token file, because later commands would send
         // that token.
-        if target.submit(&request, true, (&how.access, token.clone()), output)?.membership.clients.is_empty()
+        let planned = target.submit(&request, true, (&how.access, token.clone()), output)?;
+        if planned.membership.clients.is_empty() && planned.catalog.is_some_and(|it| it.has_byzantine_group())
         {
             return Err(Failure::usage(
                 "only native clients could then write, and there is none; run `quorate ctl members add-client` first",
@@ -154,7 +192,8 @@ fn status(target: &Target<'_>, output: Output) -> Result<(), Failure> {
             None => "zero trust is off: every node can write all keys and change users".into(),
             Some(_) => {
                 let lines: String = rules().map(|(id, rules)| format!("client {id}: {rules}\n")).collect();
-                format!("zero trust is on: only native clients write to {}\n{lines}clients without rules may write all keys", groups.join(", "))
+                let names = if groups.is_empty() { "future Byzantine-tolerant classes".into() } else { groups.join(", ") };
+                format!("zero trust is on: only native clients write to {names}\n{lines}clients without rules may write all keys")
             }
         },
         || json!({ "zero_trust": catalog.policy().is_some(), "groups": groups, "rules": rules().collect::<Value>() }),

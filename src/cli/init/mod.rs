@@ -99,7 +99,15 @@ pub struct ClientLayout {
     pub key_file: PathBuf,
 }
 
-pub(super) fn run(args: &InitArgs, topology: &Topology, output: Output) -> Result<(), Failure> {
+/// `zero_trust` is the operator's choice, if there is one.
+pub(super) fn run(
+    args: &InitArgs,
+    topology: &Topology,
+    zero_trust: Option<bool>,
+    output: Output,
+) -> Result<(), Failure> {
+    let zero_trust = zero_trust.map_or_else(|| needs_zero_trust(args, topology), Ok)?;
+    let (args, topology) = &with_trust(args, topology, zero_trust);
     let maxmemory = topology.maxmemory.map_or_else(|| maxmemory_for_disk(args), Ok)?;
     let layout = create_with(args, &Topology { maxmemory: Some(maxmemory), ..topology.clone() })?;
     let first = layout.first_config()?;
@@ -162,6 +170,16 @@ fn describe_maxmemory(bytes: u64) -> String {
     )
 }
 
+/// Whether the cluster has a Byzantine-tolerant class on real hosts, which is pointless if any node may write to it.
+fn needs_zero_trust(args: &InitArgs, topology: &Topology) -> Result<bool, Failure> {
+    if args.hosts.is_empty() {
+        return Ok(false);
+    }
+    let plan = Plan::of(args, &with_implied_classes(args, topology)?)?;
+    let catalog = plan.layers(0)?.resolve().map_err(Topology::blame)?.catalog();
+    Ok(catalog.has_byzantine_group() && plan.layout.nodes.iter().any(NodeLayout::is_beyond_loopback))
+}
+
 /// The arguments with what `--zero-trust` implies.
 pub(super) fn with_trust(args: &InitArgs, topology: &Topology, zero_trust: bool) -> (InitArgs, Topology) {
     let token_key = zero_trust.then(|| SigningKey::from_entropy(random_bytes()));
@@ -178,23 +196,27 @@ pub fn create(args: &InitArgs) -> Result<Layout, Failure> {
 }
 
 pub(super) fn create_with(args: &InitArgs, topology: &Topology) -> Result<Layout, Failure> {
+    create_exactly(args, &with_implied_classes(args, topology)?)
+}
+
+fn with_implied_classes(args: &InitArgs, topology: &Topology) -> Result<Topology, Failure> {
     let (protocol, nodes) = (
         ProtocolKind::named(&args.protocol).unwrap_or(ProtocolKind::DEFAULT),
         Some(hosts::names(args, 1)?.len()).filter(|hosts| 0 < *hosts).unwrap_or(args.nodes),
     );
-    create_exactly(args, &topology.with_regional_classes().with_replica_sets(protocol, nodes)?)
+    topology.with_regional_classes().with_replica_sets(protocol, nodes)
 }
 
 /// Like `create_with`, but regions bring no classes of their own.
 pub(super) fn create_exactly(args: &InitArgs, topology: &Topology) -> Result<Layout, Failure> {
-    let plan = Plan::new(&InitArgs { hosts: hosts::names(args, 1)?, ..args.clone() }, topology.clone())?;
+    let plan = Plan::of(args, topology)?;
     plan.refuse_to_overwrite()?;
     plan.write()
 }
 
 /// Checks the arguments of `create_with`, and writes nothing.
 pub(super) fn check(args: &InitArgs, topology: &Topology) -> Result<(), Failure> {
-    Plan::new(&InitArgs { hosts: hosts::names(args, 1)?, ..args.clone() }, topology.clone()).map(drop)
+    Plan::of(args, topology).map(drop)
 }
 
 /// Finds the cluster that an earlier `create` left in `dir`, by the configuration of its first node.
@@ -307,7 +329,9 @@ fn faulty(protocol: ProtocolKind, requested: Option<usize>, count: usize) -> Res
 }
 
 impl Plan {
-    fn new(args: &InitArgs, topology: Topology) -> Result<Plan, Failure> {
+    fn of(args: &InitArgs, topology: &Topology) -> Result<Plan, Failure> {
+        let (args, topology) =
+            (&InitArgs { hosts: hosts::names(args, 1)?, ..args.clone() }, topology.clone());
         let usage = |message: String| Err(Failure::usage(message));
         let count = if args.hosts.is_empty() { args.nodes } else { args.hosts.len() };
         if !(1..=NODES_MAX).contains(&count) {
@@ -375,17 +399,7 @@ impl Plan {
     /// Validates each node's configuration, so that the operator sees errors now and not at the node's start.
     fn check(&self) -> Result<(), Failure> {
         for place in 0..self.layout.nodes.len() {
-            let config = self.layers(place)?.resolve().map_err(Topology::blame)?;
-            // A restored cluster keeps zero trust, even if its last Byzantine-tolerant class was dropped.
-            if self.topology.token_key.is_some()
-                && !self.topology.is_restored
-                && !config.catalog().has_byzantine_group()
-            {
-                let names = ProtocolKind::names_with(Capabilities::is_byzantine);
-                return Err(Failure::usage(format!(
-                    "--zero-trust needs a Byzantine-tolerant class; choose {names} with --protocol or --group"
-                )));
-            }
+            self.layers(place)?.resolve().map_err(Topology::blame)?;
         }
         Ok(())
     }

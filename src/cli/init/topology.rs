@@ -47,8 +47,6 @@ pub(crate) struct Topology {
     pub token_key: Option<SigningKey>,
     #[arg(skip)]
     pub has_same_ports: bool,
-    #[arg(skip)]
-    pub is_restored: bool,
     /// Whether clients need a password on loopback too.
     #[arg(skip)]
     pub needs_password: bool,
@@ -72,7 +70,6 @@ impl Topology {
             maxmemory: None,
             token_key: None,
             has_same_ports: false,
-            is_restored: false,
             needs_password: false,
             addresses: Vec::new(),
             policies: cluster.policies.encode(),

@@ -8,10 +8,10 @@ use super::nodes::{ANSWER_WITHIN, admins};
 use super::operator::Rotating;
 use super::planner::{self, Observed, Plan, Step};
 use super::remote::Remote;
-use super::survey::Survey;
+use super::survey::{Survey, Target};
 use super::{
-    Edit, Failure, Kind, Operator, Options, Outcome, PAUSE, Progress, Request, Signer, Stopped, contended,
-    rekey,
+    Edit, Failure, Kind, Operator, Options, Outcome, PAUSE, Progress, Request, Signer, Stopped, Trust,
+    contended, rekey,
 };
 use quorate_catalog::Catalog;
 use quorate_catalog::operation::{Joiner, NewKeys};
@@ -86,8 +86,25 @@ impl<'a> Control<'a> {
             Request::Switch(name, protocol) => Box::pin(self.switch(name, *protocol, options)).await,
             Request::Drain { node, undo } => Box::pin(self.drain(*node, *undo, options)).await,
             Request::Edit(Edit::Readdress(moved)) => Box::pin(self.readdress(moved, options)).await,
+            Request::Trust(Trust::Enable(_)) => {
+                Box::pin(self.prepare_signatures(options)).await?;
+                Box::pin(self.change(request, options)).await
+            }
             _ => Box::pin(self.change(request, options)).await,
         }
+    }
+
+    /// Does for the first policy of an unsigned catalog what the first Byzantine-tolerant class would do.
+    async fn prepare_signatures(&self, options: &Options) -> Result<(), Failure> {
+        let target =
+            Target { addresses: &self.addresses().await?, config: self.config, access: &self.access };
+        if !Survey::take(&target, false, self.wait).await?.is_signed {
+            let survey = Survey::take(&target, true, self.wait).await?;
+            if !options.dry_run {
+                self.catalog_driver(&survey).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Plans and executes a request, and plans again if another command changes the catalog first.
@@ -106,7 +123,9 @@ impl<'a> Control<'a> {
                 let (View { membership, certificates, .. }, catalog) = (view, Some(observed.catalog));
                 return Ok(Outcome { plan, membership, certificates, catalog, ..Outcome::default() });
             }
-            let is_signed = remote.needs_signature || observed.catalog.needs_signature(&observed.catalog);
+            let is_signed = remote.needs_signature
+                || observed.catalog.needs_signature(&observed.catalog)
+                || matches!(request, Request::Trust(_));
             let operator = match request {
                 _ if plan.steps.is_empty() => None,
                 Request::RotateOperator(new) => Some(self.rotating(&remote, &observed.catalog, new)?),
@@ -321,7 +340,7 @@ fn summary(
         {
             "took back an interrupted restore; repeat `quorate restore-class`".into()
         }
-        Request::Trust(super::Trust::Enable(_)) => "zero trust is on".into(),
+        Request::Trust(Trust::Enable(_)) => "zero trust is on".into(),
         Request::Rebalance => super::balance::describe(catalog, now),
         Request::Quota(name, 0, _) => format!("{name}: no memory quota"),
         Request::Quota(name, bytes, Some(policy)) => {

@@ -94,7 +94,7 @@ impl Builder<'_> {
             self.warnings
                 .push(format!("there is no native client {id} yet; the rules apply once it is added"));
         } else if matches!(change, Trust::Enable(_)) && self.nodes.clients.is_empty() {
-            self.warnings.push("nobody can write to the Byzantine-tolerant classes until you run `quorate ctl members add-client`".into());
+            self.warnings.push("nobody can write to Byzantine-tolerant classes until you run `quorate ctl members add-client`".into());
         }
         for id in self.nodes.nodes().without(self.up()).iter().map(|node| self.nodes.id_at(node)) {
             self.warnings
@@ -111,8 +111,6 @@ impl Builder<'_> {
             format!("{what} is unfinished; run `quorate ctl members resume` first")
         } else if let Some(class) = catalog.classes.iter().find(|class| class.state != ClassState::Active) {
             format!("the class {:?} is {}; repeat that command first", class.name, class.state.name())
-        } else if !catalog.has_byzantine_group() {
-            "zero trust protects Byzantine-tolerant classes, and the cluster has none; see `quorate ctl groups create`".into()
         } else if let Some(client) = clients.iter().find(|client| catalog.class_without(client).is_some()) {
             format!(
                 "native client {0} reaches only group 1; run `quorate ctl members add-client --id {0}` with its key file first",
