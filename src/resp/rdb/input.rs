@@ -55,11 +55,13 @@ impl<'a> Input<'a> {
         self.spent
     }
 
+    #[cold]
     pub(super) fn damage(&self, what: impl Into<String>) -> Damage {
         Damage { offset: self.offset, what: what.into() }
     }
 
     /// Counts `bytes` as allocated, and fails above `limit`.
+    #[inline(always)]
     pub(super) fn spend(&mut self, bytes: usize) -> Decoded<()> {
         self.spent = self.spent.saturating_add(bytes as u64);
         if self.spent <= self.limit { Ok(()) } else { Err(self.damage("the value is too large")) }

@@ -7,24 +7,43 @@ const END: u8 = 0xff;
 
 /// Decompresses LZF.
 pub(super) fn expand(mut stored: &[u8], len: usize) -> Option<Vec<u8>> {
-    let mut out = Vec::with_capacity(len.min(16 * stored.len()));
+    /// Short runs are copied in blocks of a fixed size, which needs no call. So the output has this much slack.
+    const BLOCK: usize = 32;
+    /// Three bytes stand for at most 264.
+    const RATIO_MAX: usize = 88;
+    if RATIO_MAX * stored.len() < len {
+        return None;
+    }
+    let (mut out, mut at) = (vec![0; len + BLOCK], 0);
     while let Some(control) = stored.split_off_first().map(|byte| usize::from(*byte)) {
         let count = match control >> 5 {
             0 => {
-                out.extend_from_slice(stored.split_off(..control + 1)?);
+                let (block, literal) = (stored.first_chunk::<BLOCK>(), stored.split_off(..control + 1)?);
+                let end = Some(at + literal.len()).filter(|end| *end <= len)?;
+                match block {
+                    Some(block) => out[at..at + BLOCK].copy_from_slice(block),
+                    None => out[at..end].copy_from_slice(literal),
+                }
+                at = end;
                 continue;
             }
             7 => 9 + usize::from(*stored.split_off_first()?),
             short => 2 + short,
         };
         let distance = 1 + ((control & 0x1f) << 8 | usize::from(*stored.split_off_first()?));
-        let (start, end) =
-            (out.len().checked_sub(distance)?, Some(out.len() + count).filter(|end| *end <= len)?);
-        while out.len() < end {
-            out.extend_from_within(start..out.len().min(start + end - out.len()));
+        let (start, end) = (at.checked_sub(distance)?, Some(at + count).filter(|end| *end <= len)?);
+        if count <= BLOCK.min(distance) {
+            out.copy_within(start..start + BLOCK, at);
+            at = end;
+        }
+        while at < end {
+            let copied = (at - start).min(end - at);
+            out.copy_within(start..start + copied, at);
+            at += copied;
         }
     }
-    (out.len() == len).then_some(out)
+    out.truncate(len);
+    (at == len).then_some(out)
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -77,7 +96,13 @@ impl<'a> Packed<'a> {
     }
 
     /// Reads the next element, which must be an integer.
+    #[inline]
     pub fn number(&mut self) -> Option<i64> {
+        // Most numbers of a stream are small.
+        if let (Format::Listpack, [small @ ..0x80, 1, rest @ ..]) = (self.format, self.rest) {
+            self.rest = rest;
+            return Some((*small).into());
+        }
         match self.element()? {
             Element::Integer(number) => Some(number),
             Element::Text(text) => crate::read::number(text),

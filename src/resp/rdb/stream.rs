@@ -50,6 +50,7 @@ impl Input<'_> {
     }
 
     /// Reads the next element of a node as a number.
+    #[inline(always)]
     fn integer(&mut self, packed: &mut Packed<'_>) -> Decoded<u64> {
         let parsed = packed.number();
         self.spend(8)?;
@@ -69,8 +70,9 @@ impl Input<'_> {
         let (mut entries, mut start) = (Vec::new(), self.spent());
         while !packed.is_empty() {
             let (flags, ms, sequence) = (self.integer(packed)?, self.integer(packed)?, self.integer(packed)?);
-            let (id, mut words) =
-                (id(ms.wrapping_add((base >> 64) as u64), sequence.wrapping_add(base as u64)), Vec::new());
+            let id = id(ms.wrapping_add((base >> 64) as u64), sequence.wrapping_add(base as u64));
+            let mut words =
+                Vec::with_capacity(if flags & HAS_SHARED_FIELDS == 0 { 2 } else { 2 * shared.len() });
             if flags & HAS_SHARED_FIELDS == 0 {
                 for _ in 0..self.integer(packed)? {
                     words.extend([self.word(packed)?, self.word(packed)?]);

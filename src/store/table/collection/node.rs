@@ -7,6 +7,7 @@ use bytes::{Buf, BufMut};
 use quorate_core::base::prefetch::LINE_BYTES;
 use quorate_resp::blob::{Reference, is_reference};
 use siphasher::sip::SipHasher13;
+use std::cmp::Ordering;
 use std::ops::Range;
 
 /// A node with more entries or more bytes is split.
@@ -77,6 +78,21 @@ impl Child {
     pub fn encode(self) -> [u8; CHILD_BYTES] {
         (u128::from(self.page) | (self.count as u128) << 64).to_le_bytes()
     }
+}
+
+/// Like `cmp`. Names of equal order are mostly short or differ early, so a call of `memcmp` would cost more than the comparison.
+#[inline(always)]
+fn compare(mut a: &[u8], mut b: &[u8]) -> Ordering {
+    for _ in 0..3 {
+        let Some(((x, after_x), (y, after_y))) = a.split_first_chunk().zip(b.split_first_chunk()) else {
+            break;
+        };
+        if x != y {
+            return u64::from_be_bytes(*x).cmp(&u64::from_be_bytes(*y));
+        }
+        (a, b) = (after_x, after_y);
+    }
+    if a.is_empty() || b.is_empty() { a.len().cmp(&b.len()) } else { a.cmp(b) }
 }
 
 /// Locates one entry in `Node::data`.
@@ -232,10 +248,17 @@ impl Node {
         // Hashed orders are nearly always distinct, and a search by order alone has no branch to mispredict.
         let at = slots.partition_point(|slot| slot.order < key.order);
         let Some(first) = slots.get(at).filter(|slot| slot.order == key.order) else { return Err(at) };
-        if self.name(*first) == key.name {
-            return Ok(at);
+        let by_name = |slot: &Slot| compare(self.name(*slot), key.name);
+        match by_name(first) {
+            Ordering::Equal => return Ok(at),
+            Ordering::Greater => return Err(at),
+            Ordering::Less => {}
         }
-        slots.binary_search_by(|slot| slot.order.cmp(&key.order).then_with(|| self.name(*slot).cmp(key.name)))
+        let equal = &slots[at..][..slots[at..].partition_point(|slot| slot.order == key.order)];
+        if equal.last().is_some_and(|last| by_name(last).is_lt()) {
+            return Err(at + equal.len());
+        }
+        equal.binary_search_by(by_name).map(|found| at + found).map_err(|place| at + place)
     }
     /// The number of leaf entries below the children of a branch that come before `index`.
     pub(crate) fn count_before(&self, index: usize) -> usize {

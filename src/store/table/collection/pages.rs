@@ -124,8 +124,8 @@ impl Address {
 /// The pages of a table and their owners. The index is derived from the records, and is not stored.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Index {
-    /// The collection id and the number of each page.
-    pages: BTreeSet<(u64, u64)>,
+    /// The numbers of the pages, by collection id. No set is empty.
+    pages: BTreeMap<u64, BTreeSet<u64>>,
     /// The id of each collection that a key owns, with that key.
     owners: BTreeMap<u64, Box<[u8]>>,
     /// Invariant: the ids that pages have and no owner has.
@@ -179,18 +179,22 @@ impl Index {
         self.classify(id);
     }
     fn count_page(&mut self, page: &Record, change: i64) {
-        let numbers = numbers_of(page.key()).expect("a page has the key of one");
-        _ = if 0 < change { self.pages.insert(numbers) } else { self.pages.remove(&numbers) };
+        let (id, number) = numbers_of(page.key()).expect("a page has the key of one");
+        let numbers = self.pages.entry(id).or_default();
+        let was_empty = numbers.is_empty();
+        _ = if 0 < change { numbers.insert(number) } else { numbers.remove(&number) };
+        let is_empty = numbers.is_empty();
+        if is_empty {
+            self.pages.remove(&id);
+        }
+        if was_empty || is_empty {
+            self.classify(id);
+        }
         self.created += usize::from(0 < change);
         self.add_bytes(change * page.weight() as i64);
-        if 0 < change && !self.owners.contains_key(&numbers.0) {
-            self.orphans.insert(numbers.0);
-        } else if change < 0 && self.orphans.contains(&numbers.0) {
-            self.classify(numbers.0);
-        }
     }
     fn classify(&mut self, id: u64) {
-        let is_orphan = !self.owners.contains_key(&id) && self.numbers(id).next().is_some();
+        let is_orphan = !self.owners.contains_key(&id) && self.pages.contains_key(&id);
         _ = if is_orphan { self.orphans.insert(id) } else { self.orphans.remove(&id) };
     }
     /// Adjusts `orphan_bytes` after pages have grown by `bytes`, or after an owner's total has shrunk by
@@ -200,12 +204,12 @@ impl Index {
     }
 
     fn numbers(&self, id: u64) -> impl DoubleEndedIterator<Item = u64> {
-        self.pages.range((id, 0)..=(id, u64::MAX)).map(|(_, number)| *number)
+        self.pages.get(&id).into_iter().flatten().copied()
     }
     fn unused_id(&self) -> u64 {
         1 + self
             .pages
-            .last()
+            .last_key_value()
             .map_or(0, |(id, _)| *id)
             .max(self.owners.last_key_value().map_or(0, |(id, _)| *id))
     }
