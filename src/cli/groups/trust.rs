@@ -46,7 +46,9 @@ impl ChoiceArgs {
             return Ok(());
         }
         let catalog = target.survey(false, access)?.catalog;
-        if catalog.policy().is_some() || catalog.named(name).is_some_and(|class| class.protocol == protocol) {
+        let was_chosen =
+            catalog.named(name).is_some_and(|class| class.protocol.capabilities().is_byzantine());
+        if catalog.policy().is_some() || was_chosen {
             return Ok(());
         }
         Err(Failure::usage(format!(

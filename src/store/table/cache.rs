@@ -5,6 +5,7 @@
 //! snapshot with stubs, and a *delta* is a checkpoint of only the changed records.
 
 use super::delta::Delta;
+use super::prefetch::Group;
 use super::record::{CHANGED, NEW, Record, STORED, USED};
 use super::saving::Content;
 use super::storage::Storage;
@@ -175,11 +176,10 @@ impl Table {
     /// Caches the digests of the wanted long values of a bucket, so that a search index and the state's
     /// digest compute each only once.
     pub fn hash_values(&mut self, bucket: usize, is_wanted: impl Fn(&Record) -> bool) {
-        if self.bucket(bucket).iter().any(|record| record.is_long() && is_wanted(record)) {
-            for record in self.buckets.get_mut(bucket).filter(|record| is_wanted(record)) {
-                self.storage.hash(record, false);
-            }
-        }
+        let wanted =
+            self.buckets.handles(bucket).filter(|(_, record)| record.is_unhashed() && is_wanted(record));
+        let handles: Group<_> = wanted.map(|(handle, _)| handle).collect();
+        self.storage.hash_all(&mut self.buckets, &handles, false);
     }
 
     /// Marks the long value at this place as recently used, because a command is about to use it.

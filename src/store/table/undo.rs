@@ -292,10 +292,6 @@ impl Table {
         }
     }
 
-    pub fn has_savepoint(&self) -> bool {
-        self.undo.is_active()
-    }
-
     /// Stops journaling until the result is passed to `resume_undo`. Changes in between are never undone, so
     /// nothing else may depend on the records that they change.
     pub fn pause_undo(&mut self) -> u32 {

@@ -7,6 +7,7 @@ use super::group_tests::{catalog, routes};
 use super::pubsub_tests::read;
 use super::*;
 use crate::shared::routes::Routes;
+use crate::shared::users::{UserSource, Users};
 use crate::{FrontEnds, Source};
 use quorate_core::base::{GroupId, Latest, NodeId, NodeSet, Prng, level};
 use quorate_core::machine::Applier;
@@ -37,6 +38,8 @@ struct Cluster {
     stopped: Option<usize>,
     /// The number of log entries so far.
     entries: usize,
+    /// The users of node 1.
+    users: Users,
     /// The entries that run, but whose outcome the front end does not learn.
     lost: std::ops::Range<usize>,
     now: Stamp,
@@ -48,12 +51,13 @@ fn events(store: &mut Store) -> &mut events::Events {
 
 impl Cluster {
     fn new() -> Cluster {
-        let mut front_ends = Vec::new();
+        let (mut front_ends, mut users) = (Vec::new(), None);
         for node in 0..FRONT_ENDS / 2 {
             let mut routes =
                 Routes { shards: 2, front_ends: FrontEnds::new(2), ..routes(catalog(1, &["q"]), None) };
             routes.groups.values_mut().for_each(|group| Arc::make_mut(group).is_member = node < REPLICAS);
             routes.front_ends.hub().connect(&[], None);
+            users.get_or_insert_with(|| routes.front_ends.users().clone());
             let routes = Latest::new(routes);
             for shard in 0..2 {
                 let front_end =
@@ -62,7 +66,8 @@ impl Cluster {
                 front_ends.push((FrontEnd { take, prompt: false, ..front_end }, GROUP_ONE));
             }
         }
-        Cluster { front_ends, stores: BTreeMap::new(), stopped: None, entries: 0, lost: 0..0, now: Stamp(1) }
+        let (stores, users) = (BTreeMap::new(), users.unwrap());
+        Cluster { front_ends, stores, stopped: None, entries: 0, users, lost: 0..0, now: Stamp(1) }
     }
 
     /// Applies a request to the group's stores, forwards their events to the front ends, and returns the
@@ -285,13 +290,20 @@ fn pipelined_pops_with_an_unknown_outcome_run_once() {
 #[test]
 fn a_pipelined_pop_does_not_get_around_the_rules_of_its_user() {
     let mut cluster = Cluster::new();
-    cluster.start(0, "ACL SETUSER ann on >secret ~q +@all; RPUSH qx hidden");
-    let client = cluster.start(0, "AUTH ann secret; RPUSH q 0 a b; BLPOP q 0");
-    assert_eq!(cluster.received(client), "+OK :3 *2 q 0");
-    cluster.send(client, "BLPOP q 0; BLPOP qx 0; BLPOP q 0");
+    cluster.start(0, "RPUSH qx hidden; ACL SETUSER ann on >secret ~q +@all");
+    let (front_end, group) = cluster.front_ends.remove(0);
+    let store = cluster.stores.get_mut(&(0, GROUP_ONE)).unwrap();
+    BorrowMut::<Applier<Keyspace>>::borrow_mut(store).machine_mut().publish_users(cluster.users.listener());
+    let take = front_end.take.with_users(UserSource::Replica);
+    cluster.front_ends.insert(0, (FrontEnd { take, ..front_end }, group));
+    let client = cluster.start(0, "AUTH ann secret; RPUSH q 0 a b c; BLPOP q 0");
+    assert_eq!(cluster.received(client), "+OK :4 *2 q 0");
+    let before = cluster.entries;
+    cluster.send(client, "BLPOP q 0; BLPOP q 0; BLPOP qx 0; BLPOP q 0");
     cluster.run(30);
     let replies = cluster.received(client);
-    assert!(replies.starts_with("*2 q a -NOPERM") && replies.ends_with("*2 q b"), "{replies}");
+    assert!(replies.starts_with("*2 q a *2 q b -NOPERM") && replies.ends_with("*2 q c"), "{replies}");
+    assert_eq!(cluster.entries - before, 2);
 }
 
 #[test]

@@ -230,7 +230,6 @@ pub(crate) fn restore(
         .map_err(|_| CommandError::text("ERR Invalid TTL value, must be >= 0"))?;
     let deadline = (0 < ttl).then(|| Stamp((base + ttl).min(i64::MAX as u64)));
     let mut pieces = decode(state, payload)?;
-    super::keys::free_orphans(state);
     if deadline.is_some_and(|deadline| deadline <= state.now) {
         if state.remove(key) {
             state.notify(Class::Generic, "del", key);

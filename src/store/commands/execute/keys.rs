@@ -105,19 +105,11 @@ pub(crate) fn copy(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
         if let View::Hash(fields) | View::Object(_, fields) = record.view() {
             state.table.drop_step(2 * fields.len());
         }
-        free_orphans(state);
         pages::copy(&mut state.table, &mut record);
         state.put_record(to, record);
         state.notify(Class::Generic, "copy_to", to);
     }
     Ok(())
-}
-
-/// Frees the pages of deleted collections before a command makes many new ones, which then reuse their memory.
-pub(super) fn free_orphans(state: &mut State) {
-    if level::V6 <= state.level && !state.table.has_savepoint() {
-        pages::step(&mut state.table);
-    }
 }
 
 /// The key of the same name in another database.

@@ -283,7 +283,7 @@ pub(crate) struct Account {
     pub excessive: Option<BTreeSet<Box<[u8]>>>,
 }
 
-pub(super) fn hashed(key: &[u8]) -> [u64; 2] {
+fn hashed(key: &[u8]) -> [u64; 2] {
     let hash = blake3::hash(key);
     [0, 1].map(|at| u64::from_le_bytes(hash.as_bytes().as_chunks().0[at]))
 }

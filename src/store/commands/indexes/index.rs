@@ -7,7 +7,7 @@
 //! index, which the scan then only has to verify.
 
 use super::Budget;
-use super::account::{Account, Cost, hashed};
+use super::account::{Account, Cost};
 use super::columns::Columns;
 use super::containment::contain;
 use super::dictionary::Dictionary;
@@ -22,10 +22,12 @@ use crate::commands::views::json;
 use crate::commands::views::json::excerpt::Effort;
 use crate::table::Table;
 use crate::table::changes::Change;
+use crate::table::prefetch::{self, GROUP_LEN, Group, Lines};
 use crate::table::record::Record;
 use hashbrown::HashTable;
 use quorate_core::base::Stamp;
 use quorate_learn::nearest::Pages;
+use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use std::sync::Arc;
 
@@ -126,6 +128,11 @@ struct Reading {
     fingerprint: Fingerprint,
     cost: Cost,
     is_excessive: bool,
+}
+
+/// The hash of a key in `Index::loaded_slots`.
+fn hash_of(key: &[u8]) -> u64 {
+    SipHasher13::new().hash(key)
 }
 
 impl Index {
@@ -292,9 +299,23 @@ impl Index {
     pub fn slot_of_equal(&self, record: &Record) -> Option<u32> {
         let key = record.key();
         let is_it = |slot: &u32| self.document(*slot).is_some_and(|document| *document.key == *key);
-        let loaded = (!self.loaded_slots.is_empty()).then(|| self.loaded_slots.find(hashed(key)[0], is_it));
+        let loaded = (!self.loaded_slots.is_empty()).then(|| self.loaded_slots.find(hash_of(key), is_it));
         let slot = *loaded.flatten().or_else(|| self.slots.get(key))?;
         (fingerprint(record) == self.document(slot).map(|document| document.fingerprint)).then_some(slot)
+    }
+
+    /// Prefetches what `slot_of_equal` reads for these keys. A lookup misses the cache three times in a row, so
+    /// each step is taken for all keys before the next.
+    pub fn prefetch<'a>(keys: impl Iterator<Item = (&'a Index, &'a [u8])>) {
+        let hashes: Group<_> = keys.take(GROUP_LEN).map(|(index, key)| (index, hash_of(key))).collect();
+        let slots: Group<_> = hashes
+            .iter()
+            .filter_map(|(index, hash)| Some((index, index.loaded_slots.iter_hash(*hash).next()?)))
+            .collect();
+        let documents: Group<_> =
+            slots.iter().filter_map(|(index, slot)| index.documents.get(**slot)).collect();
+        prefetch::all(documents.iter().map(|document| Lines::of(*document)));
+        documents.iter().copied().flatten().flatten().for_each(|it| Lines::of(&*it.key).prefetch_first());
     }
 
     /// The record's memory charge, if the index has it from an equal record.
@@ -493,7 +514,7 @@ impl Index {
             self.slot_end += 1;
             return;
         };
-        self.loaded_slots.insert_unique(hashed(&document.key)[0], slot, |_| unreachable!("it has space"));
+        self.loaded_slots.insert_unique(hash_of(&document.key), slot, |_| unreachable!("it has space"));
         if has_lists {
             self.columns.restore(slot, &document.data, document.length);
             self.insert(slot, document);

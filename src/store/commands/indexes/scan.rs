@@ -10,6 +10,7 @@ use super::index::{Index, IndexUsage};
 use super::source::cold_parts;
 use crate::table::Table;
 use crate::table::hidden::is_hidden;
+use crate::table::prefetch::{GROUP_LEN, Lines};
 use crate::table::read_ahead::ReadAhead;
 use crate::table::record::Record;
 use crate::values::Readiness;
@@ -71,6 +72,18 @@ impl Pass {
     }
 }
 
+/// Prefetches the records of a bucket, and their documents in indexes that were loaded from files.
+fn prefetch(indexes: &SortedMap<Box<[u8]>, Index>, coverage: &Coverage, table: &Table, bucket: usize) {
+    if indexes.values().all(|index| index.loaded_slots.is_empty()) {
+        return;
+    }
+    let records = || table.bucket(bucket).iter().take(GROUP_LEN);
+    records().for_each(|record| record.lines().prefetch());
+    records().for_each(|record| Lines::of(record.key()).prefetch_first());
+    let keys = records().map(Record::key);
+    Index::prefetch(keys.flat_map(|key| coverage.of(key).map(move |name| (&indexes[&name[..]], key))));
+}
+
 impl Scan<'_> {
     /// Continues a pass for the index of this name, or for all. `Ready` means that it is complete, or that the budget is spent.
     pub fn run(&mut self, pass: Pass, name: Option<&[u8]>, budget: &mut Budget) -> Readiness {
@@ -119,13 +132,17 @@ impl Scan<'_> {
                     .filter(|parts| !parts.is_empty() && pass.reads_value(index, table, record))
             })
         };
-        let records = |bucket| table.bucket(bucket).iter().flat_map(needed).flatten();
+        let records = |bucket| {
+            prefetch(indexes, coverage, table, bucket);
+            table.bucket(bucket).iter().flat_map(needed).flatten()
+        };
         self.reads[pass as usize].ready_until(buckets, &table.storage, records)
     }
 
     /// Passes the records of one bucket to the indexes that take part in this run, which are those whose pass
     /// resumed at the bucket `start`.
     fn visit(&mut self, pass: Pass, start: usize, bucket: usize, budget: &mut Budget) {
+        prefetch(self.indexes, self.coverage, self.table, bucket);
         if pass == Pass::Documents {
             self.table.hash_values(bucket, |record| self.coverage.of(record.key()).next().is_some());
         }
