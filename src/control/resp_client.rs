@@ -2,7 +2,7 @@
 
 use super::members::{self, Failure};
 use percent_encoding::percent_decode_str;
-use quorate_resp::read::{Item, Kind, number};
+use quorate_resp::read::{Item, Kind, item, number};
 use quorate_resp::reply::{Version, Writer};
 use quorate_runtime::config::address;
 use quorate_runtime::tls::Connector;
@@ -254,6 +254,16 @@ impl Connection {
     }
 
     fn nested(&mut self, depth: usize) -> io::Result<Reply> {
+        // Most replies are whole in the buffer, and need no copy of their first line.
+        let mut rest = self.input.fill_buf()?;
+        if matches!(rest.first(), Some(b'+' | b':' | b'$'))
+            && let Some(Item { kind: Kind::Status | Kind::Integer | Kind::Bulk, bytes, .. }) = item(&mut rest)
+            && bytes.len() <= self.text_bytes_max
+        {
+            let (text, left) = (bytes.to_vec(), rest.len());
+            self.input.consume(self.input.buffer().len() - left);
+            return Ok(Reply::Text(text));
+        }
         let line = self.line()?;
         let (item, len) = Item::header(&line).filter(|_| depth < DEPTH_MAX).ok_or_else(malformed)?;
         Ok(match (item.kind, len) {

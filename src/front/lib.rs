@@ -22,7 +22,8 @@
 //!
 //! Searches have read batches of their own, which other reads may overtake. So a read waits for its connection's unanswered search.
 //! While the node has cold values, each connection has read batches of its own, one at a time, which overtake those that wait for the disk.
-//! `TTL`, `PTTL`, `HTTL`, `HPTTL`, `XPENDING` and `XINFO` count as writes here, because the store's time advances with the log.
+//! `TTL`, `PTTL`, `HTTL`, `HPTTL`, `XPENDING` with a range and `XINFO CONSUMERS` count as writes here,
+//! because the store's time advances with the log.
 //!
 //! By rules 1 and 2, a read sees every write that was answered before the read arrived, on any connection of any node. Its position in the
 //! log is decided after it arrives, and so is its read index. With the log's total order of writes, that is linearizability.

@@ -63,7 +63,7 @@ impl Capacity {
 
 /// Estimates the bytes that one piece of a value takes in the store. Large values are read in several pieces.
 pub(crate) fn size(piece: &Piece) -> usize {
-    let bytes = |elements: &[Vec<u8>]| elements.iter().map(Vec::len).sum::<usize>();
+    let bytes = |elements: &[quorate_resp::rdb::Word]| elements.iter().map(|it| it.len()).sum::<usize>();
     match piece {
         Piece::String(value) => value.len(),
         Piece::Json(text) => FIELD_BYTES + text.len(),

@@ -8,6 +8,7 @@ use super::report::{Report, show};
 use super::resp_client::{Connection, Reply, Server, TIMEOUT, encode};
 use quorate_control::members::{Failure, Kind};
 use quorate_resp::rdb::Key;
+use smallvec::SmallVec;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -15,7 +16,8 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-const BATCH_COMMANDS: usize = 16 << 10;
+/// The steps and replies of a larger batch no longer fit the processor's cache.
+const BATCH_COMMANDS: usize = 4 << 10;
 const BATCH_BYTES: usize = 4 << 20;
 const REFUSALS_MAX: usize = 10_000;
 const PAUSE: Duration = Duration::from_millis(100);
@@ -246,7 +248,7 @@ impl Target {
         accepts: impl Fn(&Reply) -> bool + 'static,
     ) {
         let argv = command.split(' ').map(str::as_bytes).chain([&key.name[..]]).chain(args.iter().copied());
-        self.push(tolerance, key, &Vec::from_iter(argv), Box::new(accepts));
+        self.push(tolerance, key, &SmallVec::<[_; 8]>::from_iter(argv), Box::new(accepts));
         self.flush_if_full();
     }
 

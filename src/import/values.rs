@@ -12,7 +12,7 @@ use super::target::{Target, now_ms};
 use quorate_control::members::Failure;
 use quorate_core::limits::LARGE_VALUE_BYTES_MAX;
 use quorate_resp::database;
-use quorate_resp::rdb::{Collection, Consumer, Counters, Group, Key, Piece, Sink, write};
+use quorate_resp::rdb::{Collection, Consumer, Counters, Group, Key, Piece, Sink, Word, write};
 use quorate_resp::read::number;
 use std::rc::Rc;
 
@@ -126,15 +126,16 @@ fn measure(target: &mut Target, key: &Rc<Key>, size: usize) {
 }
 
 fn sizes(piece: &Piece) -> impl Iterator<Item = usize> {
+    let whole = if let Piece::String(bytes) | Piece::Json(bytes) = piece { Some(bytes) } else { None };
     let (elements, entries): (&[_], &[_]) = match piece {
-        Piece::String(bytes) | Piece::Json(bytes) => (std::slice::from_ref(bytes), &[]),
         Piece::Elements(_, elements) => (elements, &[]),
         Piece::Entries(entries) => (&[], entries),
         _ => (&[], &[]),
     };
     let fields = if let Piece::ExpiringFields(fields) = piece { &fields[..] } else { &[] };
     let fields = fields.iter().flat_map(|field| [&field.name, &field.value]);
-    elements.iter().chain(entries.iter().flat_map(|entry| &entry.1)).chain(fields).map(Vec::len)
+    let words = elements.iter().chain(entries.iter().flat_map(|entry| &entry.1));
+    words.map(Word::len).chain(fields.chain(whole).map(Vec::len))
 }
 
 /// Replaces a part that the cluster would refuse with `Omitted`. A node would close the connection on an
@@ -157,8 +158,8 @@ fn id(id: u128) -> Vec<u8> {
     format!("{}-{}", id >> 64, id as u64).into()
 }
 
-pub(crate) fn slices(elements: &[Vec<u8>]) -> Vec<&[u8]> {
-    elements.iter().map(Vec::as_slice).collect()
+pub(crate) fn slices(elements: &[impl AsRef<[u8]>]) -> Vec<&[u8]> {
+    elements.iter().map(AsRef::as_ref).collect()
 }
 
 fn copy(target: &mut Target, key: &Rc<Key>, value: &mut Replacement, at: &Position, piece: Piece) {
@@ -194,13 +195,13 @@ fn each<T>(reply: &Reply, expected: &[T], matches: impl Fn(&Reply, &T) -> bool) 
 }
 
 /// Whether the reply is an array of exactly these elements.
-fn lists(reply: &Reply, elements: &[Vec<u8>]) -> bool {
+fn lists(reply: &Reply, elements: &[Word]) -> bool {
     each(reply, elements, |item, element| item.is(element))
 }
 
 fn compare(target: &mut Target, key: &Rc<Key>, at: &Position, piece: Piece, tolerance: u64) {
     let parse = |text: &[u8]| serde_json::from_slice::<serde_json::Value>(text).ok();
-    let columns = |elements: Vec<Vec<u8>>| -> (Vec<_>, Vec<_>) {
+    let columns = |elements: Vec<Word>| -> (Vec<_>, Vec<_>) {
         let mut elements = elements.into_iter();
         std::iter::from_fn(|| elements.next().zip(elements.next())).unzip()
     };

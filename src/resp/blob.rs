@@ -144,14 +144,9 @@ impl<'a> Reference<'a> {
         });
         before_end.filter(|(.., within)| !within.is_empty())
     }
-    /// Encodes the reference with another part at `index`.
-    pub fn with_part(self, index: usize, part: Part) -> Vec<u8> {
-        let mut out = Vec::with_capacity(MAGIC_BYTES + PART_BYTES * self.count());
-        out.put_slice(MAGIC);
-        out.put_slice(self.0[..index].as_flattened());
-        Reference::push(&mut out, part);
-        out.put_slice(self.0[index + 1..].as_flattened());
-        out
+    /// Replaces the chunk of the part at `index` in an encoded reference.
+    pub fn set_chunk(encoded: &mut [u8], index: usize, chunk: u64) {
+        (&mut encoded[MAGIC_BYTES + PART_BYTES * index..]).put_u64_le(chunk);
     }
     /// The length of the value.
     pub fn len(self) -> usize {

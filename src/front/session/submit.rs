@@ -74,7 +74,9 @@ impl Session {
             return Err(Refusal::Wait(Stop::Waiting));
         }
         self.check_reply_space(context, handle, cost.reply).map_err(Refusal::Wait)?;
-        let (mode, is_logged) = self.choose_read_path(&context.groups[handle], op, counts.answered)?;
+        let is_logged = !is_read || super::local::read_mode::tells_time(op, &args);
+        let (mode, is_logged) =
+            self.choose_read_path(&context.groups[handle], op, is_logged, counts.answered)?;
         let is_sampled = context.groups[handle].samples_reads
             && !is_logged
             && !self.login.is_console

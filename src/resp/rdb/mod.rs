@@ -130,7 +130,7 @@ pub enum Piece {
     String(Vec<u8>),
     Json(Vec<u8>),
     /// The arguments of `Collection::command` after the key.
-    Elements(Collection, Vec<Vec<u8>>),
+    Elements(Collection, Vec<Word>),
     /// The fields of a hash that have a deadline, from feature level 5 on. The others come as `Elements`.
     ExpiringFields(Vec<ExpiringField>),
     /// Entries of a stream, by rising id.
@@ -156,8 +156,11 @@ pub struct ExpiringField {
     pub deadline: u64,
 }
 
+/// One string of an element. A short one needs no allocation.
+pub type Word = smallvec::SmallVec<[u8; 16]>;
+
 /// An id, and fields alternating with values.
-pub type Entry = (u128, Vec<Vec<u8>>);
+pub type Entry = (u128, Vec<Word>);
 
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct Counters {

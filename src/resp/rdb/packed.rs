@@ -1,6 +1,7 @@
 //! Decodes the *packed* encodings, which Redis stores within one string of an RDB file: LZF, listpacks,
 //! ziplists and sets of integers. `None` means that the bytes are corrupt.
 
+use super::Word;
 use bytes::Buf;
 
 const END: u8 = 0xff;
@@ -88,10 +89,11 @@ impl<'a> Packed<'a> {
     }
 
     /// Reads the next element.
-    pub fn word(&mut self) -> Option<Vec<u8>> {
+    #[inline]
+    pub fn word(&mut self) -> Option<Word> {
         Some(match self.element()? {
-            Element::Integer(number) => number.to_string().into_bytes(),
-            Element::Text(text) => text.to_vec(),
+            Element::Integer(number) => number.to_string().into_bytes().into(),
+            Element::Text(text) => Word::from_slice(text),
         })
     }
 

@@ -7,7 +7,7 @@
 
 use super::input::Decoded;
 use super::packed::{Format, Packed};
-use super::{Consumer, Counters, Group, Input, PIECE_WEIGHT, Pending, Piece, Sink, WORD_WEIGHT, code};
+use super::{Consumer, Counters, Group, Input, PIECE_WEIGHT, Pending, Piece, Sink, WORD_WEIGHT, Word, code};
 use std::collections::BTreeMap;
 
 /// The flags of an entry.
@@ -80,7 +80,8 @@ impl Input<'_> {
             } else {
                 for field in &shared {
                     self.spend(WORD_WEIGHT + field.len())?;
-                    words.extend([field.clone(), self.word(packed)?]);
+                    words.push(Word::from_slice(field));
+                    words.push(self.word(packed)?);
                 }
             }
             self.integer(packed)?;

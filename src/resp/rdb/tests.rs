@@ -33,8 +33,8 @@ fn read(mut bytes: &[u8]) -> Result<BTreeMap<String, Vec<Piece>>, Damage> {
     }
 }
 
-fn words(text: &str) -> Vec<Vec<u8>> {
-    text.split(' ').map(Vec::from).collect()
+fn words(text: &str) -> Vec<super::Word> {
+    text.split(' ').map(|word| word.as_bytes().into()).collect()
 }
 
 #[test]
@@ -86,7 +86,8 @@ fn value_at(mut bytes: &[u8], level: u64, now: Option<u64>) -> Result<Vec<Piece>
 
 /// A string that holds a listpack of short words.
 fn listpack(text: &str) -> Vec<u8> {
-    let element = |word: Vec<u8>| [&[0x80 | word.len() as u8], &word[..], &[1 + word.len() as u8]].concat();
+    let element =
+        |word: super::Word| [&[0x80 | word.len() as u8], &word[..], &[1 + word.len() as u8]].concat();
     let body = Vec::from_iter(words(text).into_iter().flat_map(element));
     let len = 7 + body.len() as u8;
     [&[len, len, 0, 0, 0, 0xff, 0xff], &body[..], &[0xff]].concat()
@@ -214,7 +215,7 @@ fn other_cbor_is_named_and_its_growth_is_limited() {
 fn a_stream_says_if_servers_disagree_on_its_encoding() {
     for (len, expected) in [(122, false), (16_377, false), (16_378, true), (16_379, false), (2_097_146, true)]
     {
-        let mut entries = [(1, vec![b"f".to_vec(), vec![b'x'; len]]), (2, words("f v"))].into_iter();
+        let mut entries = [(1, words(&format!("f {}", "x".repeat(len)))), (2, words("f v"))].into_iter();
         let value = write::Value::stream(&mut entries, Counters::default(), &[], false);
         assert_eq!(value.has_ambiguous_trailer, expected, "{len}");
     }

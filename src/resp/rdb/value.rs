@@ -6,7 +6,8 @@ use super::Collection::{self, Hash, List, Set, SortedSet};
 use super::input::Decoded;
 use super::packed::{Format, Packed};
 use super::{
-    ExpiringField, FIELD_DEADLINE_MAX, Input, JSON_MODULE, PIECE_WEIGHT, Piece, Sink, WORD_WEIGHT, cbor, code,
+    ExpiringField, FIELD_DEADLINE_MAX, Input, JSON_MODULE, PIECE_WEIGHT, Piece, Sink, WORD_WEIGHT, Word,
+    cbor, code,
 };
 use crate::read::number;
 use crate::reply::double_text;
@@ -16,7 +17,7 @@ use std::rc::Rc;
 /// Gathers the elements of a collection into pieces.
 struct Elements<'s> {
     collection: Collection,
-    words: Vec<Vec<u8>>,
+    words: Vec<Word>,
     expiring: Vec<ExpiringField>,
     /// The approximate memory of `words` and `expiring`, in bytes.
     weight: usize,
@@ -28,14 +29,14 @@ struct Elements<'s> {
 }
 
 impl Elements<'_> {
-    fn add<const N: usize>(&mut self, words: [Vec<u8>; N]) {
+    fn add<const N: usize>(&mut self, words: [Word; N]) {
         self.reserve(&words);
         self.words.extend(words);
     }
 
     /// Adds the weight of `words` to the current piece. If they would make it too heavy, passes that piece on
     /// first.
-    fn reserve(&mut self, words: &[Vec<u8>]) {
+    fn reserve(&mut self, words: &[Word]) {
         let weight: usize = words.iter().map(|word| WORD_WEIGHT + word.len()).sum();
         if PIECE_WEIGHT < self.weight + weight {
             self.flush();
@@ -43,19 +44,14 @@ impl Elements<'_> {
         self.weight += weight;
     }
 
-    fn add_field(
-        &mut self,
-        input: &mut Input<'_>,
-        words: [Vec<u8>; 2],
-        deadline: Option<u64>,
-    ) -> Decoded<()> {
+    fn add_field(&mut self, input: &mut Input<'_>, words: [Word; 2], deadline: Option<u64>) -> Decoded<()> {
         match deadline {
             Some(deadline) if input.now.is_some_and(|now| deadline <= now) => {}
             Some(deadline) if level::V5 <= input.level => {
                 // The store keeps two more copies of the name of a field that expires.
                 input.spend(2 * words[0].len())?;
                 self.reserve(&words);
-                let [name, value] = words;
+                let [name, value] = words.map(Word::into_vec);
                 self.expiring.push(ExpiringField { name, value, deadline: deadline.min(FIELD_DEADLINE_MAX) });
             }
             _ => {
@@ -66,11 +62,11 @@ impl Elements<'_> {
         Ok(())
     }
 
-    fn add_scored(&mut self, input: &Input<'_>, member: Vec<u8>, score: Option<f64>) -> Decoded<()> {
+    fn add_scored(&mut self, input: &Input<'_>, member: Word, score: Option<f64>) -> Decoded<()> {
         let score =
             score.filter(|score| !score.is_nan()).ok_or_else(|| input.damage("a score is not a number"))?;
         // The sum turns -0 into 0, as `ZADD` does.
-        self.add([double_text(score + 0.0).into_bytes(), member]);
+        self.add([double_text(score + 0.0).into_bytes().into(), member]);
         Ok(())
     }
 
@@ -165,11 +161,11 @@ impl Input<'_> {
                 self.packed(kind, Format::Listpack, elements)?
             }
             code::SORTED_SET => {
-                let (member, score) = (self.string()?, f64::from_le_bytes(self.array()?));
+                let (member, score) = (self.string()?.into(), f64::from_le_bytes(self.array()?));
                 elements.add_scored(self, member, Some(score))?;
             }
             code::SORTED_SET_TEXT => {
-                let member = self.string()?;
+                let member = self.string()?.into();
                 let score = match self.byte()? {
                     253 => None,
                     254 => Some(f64::INFINITY),
@@ -180,14 +176,14 @@ impl Input<'_> {
             }
             _ if elements.collection == Hash => {
                 let delay = if kind == code::HASH_EXPIRING { self.length()?.checked_sub(1) } else { None };
-                let words = [self.string()?, self.string()?];
+                let words = [self.string()?.into(), self.string()?.into()];
                 let deadline = match kind {
                     code::HASH_EXPIRING_VALKEY => Some(self.time()?).filter(|time| *time != u64::MAX),
                     _ => delay.map(|delay| elements.earliest.saturating_add(delay)),
                 };
                 elements.add_field(self, words, deadline)?;
             }
-            _ => elements.add([self.string()?]),
+            _ => elements.add([self.string()?.into()]),
         }
         Ok(())
     }
@@ -211,9 +207,9 @@ impl Input<'_> {
         for name in names.ok_or_else(|| self.damage("a hash refers to an unknown template"))?.iter() {
             let value = match &mut packed {
                 Some(packed) => self.word(packed)?,
-                None => self.string()?,
+                None => self.string()?.into(),
             };
-            elements.add([name.clone(), value]);
+            elements.add([Word::from_slice(name), value]);
         }
         match packed {
             Some(packed) if !packed.is_empty() => Err(self.damage("a hash has more values than fields")),
@@ -226,7 +222,8 @@ impl Input<'_> {
             0 => {
                 let bytes = self.string()?;
                 let packed = &mut self.unpack(Format::Listpack, &bytes)?;
-                std::iter::from_fn(|| (!packed.is_empty()).then(|| self.word(packed))).collect()
+                std::iter::from_fn(|| (!packed.is_empty()).then(|| self.word(packed).map(Word::into_vec)))
+                    .collect()
             }
             1 => self.strings(),
             other => Err(self.damage(format!("{other} is not a known format of field names"))),
@@ -237,7 +234,8 @@ impl Input<'_> {
         Packed::new(format, bytes).ok_or_else(|| self.damage("a packed value has an invalid header"))
     }
 
-    pub(super) fn word(&mut self, packed: &mut Packed<'_>) -> Decoded<Vec<u8>> {
+    #[inline]
+    pub(super) fn word(&mut self, packed: &mut Packed<'_>) -> Decoded<Word> {
         self.spend(WORD_WEIGHT)?;
         packed.word().ok_or_else(|| self.damage("a packed value has an invalid element"))
     }
@@ -254,7 +252,7 @@ impl Input<'_> {
                     let time =
                         (kind == code::HASH_EXPIRING_LISTPACK).then(|| self.word(packed)).transpose()?;
                     let deadline =
-                        time.filter(|time| time != b"0").map(|time| number(&time).unwrap_or(u64::MAX));
+                        time.filter(|time| **time != *b"0").map(|time| number(&time).unwrap_or(u64::MAX));
                     elements.add_field(self, words, deadline)?;
                 }
                 SortedSet => {

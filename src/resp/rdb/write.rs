@@ -11,6 +11,8 @@ pub const FILE_HEADER: &[u8] = b"REDIS0010";
 pub const FILE_END: &[u8] = &[code::END];
 /// A node of a stream ends once it has this size, as in Redis.
 const NODE_BYTES: usize = 4096;
+/// Space for a string's type and length, and for the end of a payload.
+const SPARE_BYTES: usize = 20;
 
 /// An encoded value.
 pub struct Value {
@@ -47,7 +49,8 @@ impl Value {
     }
 
     pub fn string(bytes: &[u8]) -> Value {
-        let mut value = Value::new(vec![code::STRING]);
+        let mut value = Value::new(Vec::with_capacity(bytes.len() + SPARE_BYTES));
+        value.bytes.push(code::STRING);
         value.word(bytes);
         value
     }
@@ -220,8 +223,9 @@ impl Value {
     }
 
     /// Encodes the key and this value as a record of an RDB file.
-    pub fn record(mut self, key: &Key) -> Vec<u8> {
-        let mut header = Value::new(vec![code::DATABASE]);
+    pub fn record(self, key: &Key) -> Vec<u8> {
+        let mut header = Value::new(Vec::with_capacity(key.name.len() + self.bytes.len() + 2 * SPARE_BYTES));
+        header.bytes.push(code::DATABASE);
         header.lengths([key.database]);
         if let Some(deadline) = key.deadline {
             header.bytes.put_u8(code::DEADLINE_MS);
@@ -229,8 +233,8 @@ impl Value {
         }
         header.bytes.put_u8(self.bytes[0]);
         header.word(&key.name);
-        self.bytes.splice(..1, header.bytes);
-        self.bytes
+        header.bytes.extend_from_slice(&self.bytes[1..]);
+        header.bytes
     }
 }
 

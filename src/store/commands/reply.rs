@@ -227,7 +227,7 @@ impl<'a> Reply<'a> {
         self.write(8, |w| w.null());
     }
     /// Writes the concatenation of `pieces` as one string. `kind` is its RESP type marker.
-    pub fn joined(&mut self, kind: char, pieces: &[&[u8]]) {
+    pub fn joined(&mut self, kind: char, pieces: &[impl std::ops::Deref<Target = [u8]>]) {
         let len: usize = pieces.iter().map(|piece| piece.len()).sum();
         self.write(len + 24, |w| {
             w.raw(format!("{kind}{len}\r\n").as_bytes());

@@ -48,7 +48,8 @@ impl Keyspace {
                 Some((len, pieces)) => {
                     out.reserve(len + 64);
                     out.extend_from_slice(format!("${len}\r\n").as_bytes());
-                    pieces.into_iter().chain([&b"\r\n"[..]]).for_each(|piece| out.extend_from_slice(piece));
+                    pieces.iter().for_each(|piece| out.extend_from_slice(piece));
+                    out.extend_from_slice(b"\r\n");
                 }
                 None => out.extend_from_slice(&before[..before.len() - reply.len()]),
             }

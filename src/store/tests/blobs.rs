@@ -5,9 +5,8 @@
 //! `Fetch` returns. The chunks of a replaced value stay for `GRACE_MS`, or for `HOLD_MS` after a `Hold`, and
 //! an unfinished upload for `LEASE_MS`. `TRANSACTIONS` is feature level 2, and `GROUPS` is 3.
 
-use super::support::{OPTIONS, apply_batch, entry_after, keyspace, store_at, tick};
+use super::support::{OPTIONS, apply_batch, entry_after, store_at, tick};
 use super::transactions::{restore, snapshot};
-use crate::commands::types::blob::next_id;
 use crate::commands::types::upload::LEASE_MS;
 use crate::snapshot::inspect;
 use crate::{Replies, Store};
@@ -340,23 +339,23 @@ fn large_elements_move_with_their_pages_and_are_freed_with_them() {
 }
 
 #[test]
-fn a_run_of_edits_copies_each_chunk_once_and_changes_no_version_that_a_reader_has() {
+fn a_run_of_edits_changes_no_version_that_a_reader_has() {
     let [mut store, mut silent] = [(); 2].map(|()| store_at(level::V6));
     let set = |bit: usize| encode(Op::Setbit, &[b"k", bit.to_string().as_bytes(), b"1"]);
     let (get, copy) = (encode(Op::Get, &[b"k"]), encode(Op::Copy, &[b"k", b"twin"]));
-    let next_id = |store: &mut Store| next_id(&keyspace(store).state).unwrap();
-    // Each row has a batch, how many chunks it makes, and the first byte that each of its reads sees.
-    let (mut readers, mut last_id) = (Vec::new(), 0);
-    for (commands, made, seen) in [
+    // Each row has a batch, how many whole chunks exist after it, and the first byte that each of its reads sees.
+    // Only an edit of a shared chunk adds one.
+    let mut readers = Vec::new();
+    for (commands, chunks, seen) in [
         (vec![set(8 * (2 * MIB - 1)), set(0), set(1), get.clone()], 3, vec![0xc0]),
-        (vec![set(2), set(3), get.clone(), set(4), copy, set(5), set(6)], 3, vec![0xf0]),
-        (vec![set(7), get, encode(Op::Get, &[b"twin"])], 1, vec![0xff, 0xf8]),
+        (vec![set(2), set(3), get.clone(), set(4), copy, set(5), set(6)], 4, vec![0xf0]),
+        (vec![set(7), get, encode(Op::Get, &[b"twin"])], 4, vec![0xff, 0xf8]),
     ] {
         let (entry, mut replies) = (entry_after(&store, Stamp(1000), commands.concat()), Replies::default());
         store.apply(&entry, Some(&mut replies));
         silent.apply(&entry, None);
         assert_eq!(store.digest(), silent.digest());
-        assert_eq!(next_id(&mut store) - std::mem::replace(&mut last_id, next_id(&mut silent)), made);
+        assert_eq!(stored_bytes(&mut store) / CHUNK_BYTES as u64, chunks);
         let ranges = std::iter::once(&0).chain(&replies.ends).zip(&replies.ends);
         let all = ranges.map(|(start, end)| replies.bytes[*start as usize..*end as usize].to_vec());
         readers.extend(all.filter(|reply| reply[0] == b'!').zip(seen));
@@ -367,5 +366,51 @@ fn a_run_of_edits_copies_each_chunk_once_and_changes_no_version_that_a_reader_ha
         (expected[0], expected[2 * MIB - 1]) = (first, 0x80);
         assert!(resolve(&mut store, &reply) == Some(expected), "{first:x}");
     }
+    store.check();
+}
+
+#[test]
+fn readers_keep_their_versions_through_long_series_of_small_edits() {
+    let (mut store, mut prng) = (store_at(level::V6), Prng::from_seed(9));
+    let (mut plain, mut readers) = (bytes(&mut prng, MIB + 3 * CHUNK_BYTES), Vec::new());
+    run(&mut store, 0, upload(Op::Set, &[b"k"], &plain));
+    for round in 0..300 {
+        let edit = |_| {
+            let (start, len) = (prng.below(2 * CHUNK_BYTES as u64) as usize, 1 << prng.below(13));
+            let patch = bytes(&mut prng, if round % 10 == 0 { len } else { 1 + len % 3 });
+            plain[start..start + patch.len()].copy_from_slice(&patch);
+            encode(Op::Setrange, &[b"k", start.to_string().as_bytes(), &patch])
+        };
+        let (edits, now) = (Vec::from_iter((0..1 + round % 7).map(edit)), store.timestamp());
+        apply_batch(&mut store, now, 0, edits.concat());
+        if round % 20 == 0 {
+            readers.push((raw(&mut store, 0, encode(Op::Get, &[b"k"])), plain.clone()));
+        }
+    }
+    assert!(stored_bytes(&mut store) < 8 * MIB as u64, "most edits copy no chunk");
+    assert!(readers.iter().all(|(reply, seen)| resolve(&mut store, reply).as_ref() == Some(seen)));
+    let (slow, seen) = readers.swap_remove(1);
+    let window = Window::parse(Window::split_reply(payload(&slow)).unwrap().1).unwrap();
+    assert_eq!(ask(&mut store, Op::Hold, &[&Reference::encode(window.reference.parts())]), "+OK");
+    wait(&mut store, GRACE_MS);
+    assert!(resolve(&mut store, &slow) == Some(seen) && resolve(&mut store, &readers[0].0).is_none());
+    assert!(read(&mut store, Op::Get, &[b"k"]) == plain);
+    ask(&mut store, Op::Del, &[b"k"]);
+    wait(&mut store, HOLD_MS);
+    assert_eq!(stored_bytes(&mut store), COUNTER_BYTES);
+}
+
+#[test]
+fn a_run_of_bitops_overwrites_its_own_results_but_none_that_was_read() {
+    let mut store = store_at(level::V6);
+    let plain = bytes(&mut Prng::from_seed(3), 2 * MIB);
+    run(&mut store, 0, upload(Op::Set, &[b"k"], &plain));
+    let (invert, get) = (encode(Op::Bitop, &[b"NOT", b"k", b"k"]), encode(Op::Get, &[b"k"]));
+    let (body, now) = ([invert.repeat(3), get, invert.repeat(3)].concat(), store.timestamp());
+    let replies = apply_batch(&mut store, now, 0, body);
+    assert_eq!(stored_bytes(&mut store) / MIB as u64, 6);
+    let between = &replies.bytes[replies.ends[2] as usize..replies.ends[3] as usize];
+    assert!(resolve(&mut store, between) == Some(plain.iter().map(|byte| !byte).collect()));
+    assert!(read(&mut store, Op::Get, &[b"k"]) == plain);
     store.check();
 }

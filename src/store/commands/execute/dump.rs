@@ -27,7 +27,7 @@ use quorate_core::limits::{BULK_BYTES_MAX, REPLY_BYTES_MAX};
 use quorate_resp::batch::{self, Args};
 use quorate_resp::blob::{is_reference, is_value};
 use quorate_resp::events::Class;
-use quorate_resp::rdb::{self, Collection, Input, Piece, write};
+use quorate_resp::rdb::{self, Collection, Input, Piece, Word, write};
 use std::borrow::Cow;
 use std::cell::Cell;
 
@@ -298,28 +298,17 @@ fn prepare(state: &mut State, piece: &mut Piece) -> Outcome {
             "ERR a name has {len} bytes, above the limit of {max}; shorten it"
         ))),
     };
-    let mut chunk = |value: &mut Vec<u8>, is_element| {
-        if BULK_BYTES_MAX < value.len() || is_reference(value) {
-            if is_element {
-                quota::admit_large_element(state)?;
-            }
-            let mut builder = Builder::default();
-            builder.push(state, value);
-            *value = builder.finish(state);
-        }
-        Ok(())
-    };
     match piece {
-        Piece::String(value) => chunk(value, false),
+        Piece::String(value) => chunk(state, value, false),
         Piece::Json(text) => json::normalize(text),
         Piece::Elements(collection, words) => words.iter_mut().zip(1..).try_for_each(|(word, at)| {
-            if is_value(collection.command(), at, &[]) { chunk(word, true) } else { check_name(word) }
+            if is_value(collection.command(), at, &[]) { chunk(state, word, true) } else { check_name(word) }
         }),
-        Piece::ExpiringFields(fields) => fields
-            .iter_mut()
-            .try_for_each(|field| check_name(&field.name).and_then(|()| chunk(&mut field.value, true))),
+        Piece::ExpiringFields(fields) => fields.iter_mut().try_for_each(|field| {
+            check_name(&field.name).and_then(|()| chunk(state, &mut field.value, true))
+        }),
         Piece::Entries(entries) => {
-            entries.iter_mut().flat_map(|entry| &mut entry.1).try_for_each(|word| chunk(word, true))
+            entries.iter_mut().flat_map(|entry| &mut entry.1).try_for_each(|word| chunk(state, word, true))
         }
         Piece::Counters(_) => Ok(()),
         Piece::Group(group, consumer) => check_name(consumer.as_ref().map_or(&group.name, |it| &it.name)),
@@ -327,6 +316,20 @@ fn prepare(state: &mut State, piece: &mut Piece) -> Outcome {
             Err(CommandError::text(format!("ERR the payload has {what}, which this server does not support")))
         }
     }
+}
+
+/// Replaces a large value with a reference to new chunks.
+#[inline(always)]
+fn chunk<V: AsRef<[u8]> + From<Vec<u8>>>(state: &mut State, value: &mut V, is_element: bool) -> Outcome {
+    if BULK_BYTES_MAX < value.as_ref().len() || is_reference(value.as_ref()) {
+        if is_element {
+            quota::admit_large_element(state)?;
+        }
+        let mut builder = Builder::default();
+        builder.push(state, value.as_ref());
+        *value = builder.finish(state).into();
+    }
+    Ok(())
 }
 
 /// Creates a list, a set, a sorted set or a large hash from all `Piece::Elements` in the order of its tree, which fills one page after another.
@@ -339,7 +342,7 @@ fn store_sorted(state: &mut State, key: &[u8], pieces: &[Piece]) -> bool {
     let is_plain = level::V6 <= state.level && state.crdt.is_none();
     let kind = match elements.clone().next().filter(|_| is_plain) {
         Some((Collection::List, _)) => {
-            let values = elements.flat_map(|(_, words)| words).map(Vec::as_slice);
+            let values = elements.flat_map(|(_, words)| words).map(Word::as_slice);
             Editor::replacing(state, key, Type::List).push_all(0, values);
             return true;
         }
@@ -356,7 +359,7 @@ fn store_sorted(state: &mut State, key: &[u8], pieces: &[Piece]) -> bool {
     let elements = elements.flat_map(|(collection, words)| words.chunks_exact(collection.width()));
     let mut entries = Vec::from_iter(elements.map(|words| match words {
         [score, member] if kind == Type::SortedSet => Entry { key: Key::hashed(member), value: score },
-        _ => Entry { key: Key::hashed(&words[0]), value: words.get(1).map_or(&[], Vec::as_slice) },
+        _ => Entry { key: Key::hashed(&words[0]), value: words.get(1).map_or(&[], Word::as_slice) },
     }));
     // The last of equal names counts.
     entries.reverse();
@@ -389,7 +392,7 @@ fn store(state: &mut State, key: &[u8], piece: &Piece, execute: Execute) -> Outc
                 &mut frame,
                 collection.command(),
                 0,
-                [key].into_iter().chain(words.iter().map(Vec::as_slice)),
+                [key].into_iter().chain(words.iter().map(Word::as_slice)),
             );
             batch::Reader::new(&frame)
                 .try_for_each(|command| execute(state, &command, &mut Reply::nowhere()))?;

@@ -105,6 +105,10 @@ pub(crate) fn copy(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
         if let View::Hash(fields) | View::Object(_, fields) = record.view() {
             state.table.drop_step(2 * fields.len());
         }
+        if level::V6 <= state.level {
+            // The copy reuses the memory of deleted collections while that is still in the processor's cache.
+            pages::step(&mut state.table);
+        }
         pages::copy(&mut state.table, &mut record);
         state.put_record(to, record);
         state.notify(Class::Generic, "copy_to", to);

@@ -143,6 +143,9 @@ impl Index {
     pub fn is_shared(&self, chunk: u64) -> bool {
         self.chunks.get(&chunk).is_some_and(|usage| 1 < usage.owners)
     }
+    pub fn is_held(&self, chunk: u64) -> bool {
+        self.chunks.get(&chunk).is_some_and(|usage| 0 < usage.holds)
+    }
     #[inline]
     pub fn is_active(&self) -> bool {
         self.is_active

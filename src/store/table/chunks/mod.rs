@@ -19,6 +19,8 @@ pub(crate) const UPLOAD: u8 = b'u';
 
 /// A list of chunks that are kept for readers after their value was deleted.
 pub(crate) const HOLD: u8 = b'h';
+/// What a chunk had before it was edited under a new id (`blob::deltas`).
+pub(crate) const DELTA: u8 = b'd';
 /// A block of a cache's usage records (`commands::execute::eviction`).
 pub(crate) const USES: u8 = b'r';
 

@@ -39,6 +39,18 @@ pub(crate) fn set(session: &mut Session, context: &mut SessionContext, mode: Rea
     }
 }
 
+/// Whether the reply has a remaining or an idle time. The store's time advances only with the log, so such a read
+/// goes through it. Otherwise the time would stand still while nothing is written.
+#[inline(always)]
+pub(crate) fn tells_time<'a>(op: Op, args: &(impl Iterator<Item = &'a [u8]> + Clone)) -> bool {
+    match op {
+        Op::Ttl | Op::Pttl | Op::Httl | Op::Hpttl => true,
+        Op::Xpending => args.clone().nth(2).is_some(),
+        Op::Xinfo => args.clone().next().is_some_and(|it| it.eq_ignore_ascii_case(b"CONSUMERS")),
+        _ => false,
+    }
+}
+
 impl Session {
     /// Returns the read mode for a command in `group`, and whether the command must go through the log. Fails
     /// if it must wait for earlier commands. `answered` is the number of the connection's commands that are
@@ -48,12 +60,9 @@ impl Session {
         &mut self,
         group: &Group,
         op: Op,
+        is_logged: bool,
         answered: u64,
     ) -> Result<(ReadMode, bool), Refusal> {
-        // The store's time advances only with the log, so these reads go through it. Otherwise a remaining
-        // time would stand still while nothing is written.
-        let is_logged = !op.is_read()
-            || matches!(op, Op::Ttl | Op::Pttl | Op::Httl | Op::Hpttl | Op::Xpending | Op::Xinfo);
         // The replica keeps the order of reads only within a mode.
         if answered < self.settings.read_mode_after {
             return Err(Refusal::Wait(Stop::Waiting));

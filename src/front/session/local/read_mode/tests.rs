@@ -66,6 +66,10 @@ fn ttl_reads_go_through_the_log_to_advance_its_time() {
         ("HTTL a FIELDS 1 f", "log"),
         ("HPTTL a FIELDS 1 f", "log"),
         ("HEXPIRETIME a FIELDS 1 f", "linearizable"),
+        ("XPENDING a g - + 10", "log"),
+        ("XPENDING a g", "linearizable"),
+        ("XINFO consumers a g", "log"),
+        ("XINFO GROUPS a", "linearizable"),
     ] {
         let mut client = Client::new();
         client.run(format!("{command}\r\n").as_bytes());

@@ -7,13 +7,14 @@ use crate::commands::state::builder::Builder;
 use crate::commands::types::blob::{self, CHUNK_BYTES};
 use crate::commands::types::collection::args::is;
 use crate::commands::types::strings::next;
+use crate::commands::views::blob::Value;
 use crate::commands::work;
 use crate::error::{CommandError, Outcome};
 use crate::table::work::{LOOKUP, of_bytes};
 use quorate_core::base::Stamp;
 use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_resp::batch::Args;
-use quorate_resp::blob::is_reference;
+use quorate_resp::blob::{Reference, is_reference};
 use quorate_resp::events::Class;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -108,6 +109,15 @@ fn fold(state: &mut State, key: &[u8], start: usize, block: &mut [u8], operation
     block[done..].iter_mut().for_each(|own| *own = operation(*own, 0));
 }
 
+/// The reference at `key`, if a large result of `len` bytes can overwrite its chunks because no reader knows them.
+fn reusable(state: &State, key: &[u8], len: usize) -> Option<Vec<u8>> {
+    let Ok(Value::Large(old)) = string(state, key) else { return None };
+    let (edits, blobs) = (&state.entry.edits, state.table.blobs());
+    let is_free = |id| edits.owns(id) && edits.origin(id).is_none() && !blobs.is_shared(id);
+    let fits = BULK_BYTES_MAX < len && old.len() == len && old.parts().all(|part| is_free(part.chunk));
+    fits.then(|| Reference::encode(old.parts()))
+}
+
 /// BITOP operation destination key...
 pub(super) fn run(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (name, destination) = (next(&mut args)?, next(&mut args)?);
@@ -125,6 +135,7 @@ pub(super) fn run(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
         return Ok(());
     }
     let (first, is_large) = (next(&mut args)?, BULK_BYTES_MAX < len);
+    let (place, reused) = (state.settle_place(destination), reusable(state, destination, len));
     let (mut result, mut large) =
         (Vec::with_capacity(if is_large { CHUNK_BYTES } else { len }), Builder::default());
     for start in (0..len).step_by(CHUNK_BYTES) {
@@ -132,16 +143,21 @@ pub(super) fn run(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
         result.resize(done + CHUNK_BYTES.min(len - start), 0);
         operation.fill(state, first, args.clone(), start, &mut result[done..]);
         if is_large {
-            large.push(state, &result);
+            match reused {
+                Some(_) => blob::patch(state, (place, destination), start, &result),
+                None => large.push(state, &result),
+            }
             result.clear();
             state.table.relieve();
         }
     }
-    if is_large || is_reference(&result) {
+    if let Some(reference) = reused {
+        result = reference;
+    } else if is_large || is_reference(&result) {
         large.push(state, &result);
+        large.parts.iter().take(1).for_each(|part| state.entry.edits.note_new(part.chunk));
         result = large.finish(state);
     }
-    let place = state.settle_place(destination);
     state.put_string(place, destination, &result, Stamp::ZERO);
     state.notify(Class::String, "set", destination);
     Ok(())

@@ -152,13 +152,14 @@ pub(super) fn run(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Rep
     }
     reply.array(fields.len());
     // No reply can refer to a chunk between two operations, even in a transaction or a script.
-    let outer = state.entry.edits;
-    state.entry.edits.go_on();
+    let is_own_run = state.entry.edits.go_on();
     let outcome = fields.iter().try_for_each(|field| {
         state.table.relieve();
         field.run(state, key, reply).map(|changes| has_changed |= changes)
     });
-    state.entry.edits.end_unless(outer);
+    if is_own_run {
+        state.entry.edits.end();
+    }
     if has_changed {
         state.notify(Class::String, "setbit", key);
     }

@@ -101,6 +101,9 @@ pub(crate) fn trim(state: &mut State) {
 /// HOLD reference.
 pub(crate) fn hold(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let reference = Reference::parse(next(&mut args)?).ok_or(CommandError::Syntax)?;
+    if level::V6 <= state.level {
+        reference.parts().for_each(|part| super::deltas::restore(state, part));
+    }
     put_hold(state, &Reference::encode(reference.parts()), HOLD_MS);
     reply.ok();
     Ok(())

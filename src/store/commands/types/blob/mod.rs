@@ -12,6 +12,7 @@
 //! ```text
 //! PREFIX                          the next chunk id, in a record of `Kind::Counter`
 //! PREFIX · c · id u64             a chunk
+//! PREFIX · d · id u64             what an edited chunk had under this id (`deltas`); it expires
 //! PREFIX · u · node · upload id   a reference to the chunks of an upload so far (`upload`); it expires
 //! PREFIX · h · hash               a hold: a reference that keeps chunks for readers; it expires
 //! PREFIX · p · id u64 · page u64  a page of a collection (`collection::pages`)
@@ -19,6 +20,7 @@
 //! Changing a limit of this module needs a new feature level.
 
 pub(crate) mod collect;
+mod deltas;
 
 use super::strings::next;
 use crate::commands::reply::Reply;
@@ -34,6 +36,7 @@ use quorate_core::limits::{ARGUMENT_BYTES_MAX, BULK_BYTES_MAX};
 use quorate_resp::batch::{Args, Command};
 pub(crate) use quorate_resp::blob::CHUNK_BYTES;
 use quorate_resp::blob::{Part, Reference, Window, is_reference, mark_values};
+use std::borrow::Cow;
 use std::ops::Range;
 
 /// The only field of the record that holds the next chunk id.
@@ -135,14 +138,17 @@ pub(crate) fn copy(table: &Table, part: Part) -> Vec<u8> {
 }
 
 /// Returns the bytes of a window, as one slice per chunk. Returns `None` if a chunk is gone.
-pub(crate) fn pieces<'t>(table: &'t Table, window: Window<'_>) -> Option<Vec<&'t [u8]>> {
+pub(crate) fn pieces<'t>(table: &'t Table, window: Window<'_>) -> Option<Vec<Cow<'t, [u8]>>> {
     let window = window.slice(0, window.len);
     let (mut skip, mut left) = (window.skip, window.len);
-    let piece = |part| {
-        let bytes = &read(table, part)?[std::mem::take(&mut skip)..];
-        let bytes = &bytes[..bytes.len().min(left)];
-        left -= bytes.len();
-        Some(bytes)
+    let piece = |part: Part| {
+        let start = std::mem::take(&mut skip);
+        let range = start..start + left.min(part.len - start);
+        left -= range.len();
+        match read(table, part) {
+            Some(bytes) => Some(bytes[range].into()),
+            None => deltas::rebuild(table, part).map(|bytes| bytes[range].to_vec().into()),
+        }
     };
     window.reference.parts().map(piece).collect()
 }
@@ -181,26 +187,39 @@ pub(crate) fn patch(state: &mut State, (place, key): (Place, &[u8]), mut start: 
         };
         let (head, rest) = bytes.split_at(within.len());
         (start, bytes) = (start + head.len(), rest);
-        if state.entry.edits.owns(part.chunk) && !state.table.blobs().is_shared(part.chunk) {
-            let name = chunk_key(part.chunk);
-            state.table.update(state.table.place(&name), &name, |chunk| {
-                chunk
-                    .string_mut()
-                    .into_iter()
-                    .for_each(|(all, at)| all[at..][within.clone()].copy_from_slice(head));
+        let id = editable(state, part, &within);
+        let name = chunk_key(id);
+        state.table.update(state.table.place(&name), &name, |chunk| {
+            chunk
+                .string_mut()
+                .into_iter()
+                .for_each(|(all, at)| all[at..][within.clone()].copy_from_slice(head));
+        });
+        if id != part.chunk {
+            state.table.update(place, key, |record| {
+                if let Some((all, at)) = record.string_mut() {
+                    Reference::set_chunk(&mut all[at..], index, id);
+                }
             });
-        } else {
-            let (id, deadline) = (next_id(state).unwrap_or(0), record.deadline());
-            let (edited, mut changed) =
-                (reference.with_part(index, Part { chunk: id, ..part }), copy(&state.table, part));
-            changed[within].copy_from_slice(head);
-            let copied = put_chunk(state, &changed);
-            debug_assert_eq!(copied.chunk, id);
-            state.put_string(place, key, &edited, deadline);
-            state.entry.edits.note_copy(id);
-            state.measure(copied.len as u64 / 4);
         }
     }
+}
+
+/// Returns the id of a chunk with the bytes of `part`, in which `within` may be overwritten: its own, or a new one.
+fn editable(state: &mut State, part: Part, within: &Range<usize>) -> u64 {
+    if !state.table.blobs().is_shared(part.chunk) {
+        if state.entry.edits.owns(part.chunk) && deltas::keep_bytes(state, part.chunk, within) {
+            return part.chunk;
+        }
+        if let Some(id) = deltas::move_chunk(state, part, within) {
+            assert!(deltas::keep_bytes(state, id, within), "a new delta has space for one edit");
+            return id;
+        }
+    }
+    let copied = put_chunk(state, &copy(&state.table, part));
+    state.entry.edits.note_new(copied.chunk);
+    state.measure(copied.len as u64 / 4);
+    copied.chunk
 }
 
 /// Stores a chunk under a new id.

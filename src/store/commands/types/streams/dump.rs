@@ -73,7 +73,7 @@ pub(crate) fn merge(state: &mut State, key: &[u8], piece: &Piece) -> Outcome {
             let (repeated, new) = entries.split_at(entries.partition_point(|(id, _)| Id(*id) <= last));
             for (id, words) in repeated {
                 writer.remove_entries(Id(*id), Id(*id));
-                writer.put_entry(Id(*id), words.iter().map(Vec::as_slice));
+                writer.put_entry(Id(*id), words.iter().map(rdb::Word::as_slice));
             }
             writer.put_entries(new);
         }

@@ -308,7 +308,8 @@ impl<'s> Stream<'s> {
 
     /// The fields and values of any entry, as they are stored.
     pub fn words(self, entry: Entry<'s>) -> impl Iterator<Item = &'s [u8]> {
-        unpack(entry.value.get(1..).unwrap_or_default()).chain(self.items(entry))
+        let spread = (entry.value.first() == Some(&SPREAD)).then(|| Box::new(self.items(entry)));
+        unpack(entry.value.get(1..).unwrap_or_default()).chain(spread.into_iter().flatten())
     }
 
     /// Writes an entry's id, and its fields and values.
@@ -492,14 +493,14 @@ impl<'s> Writer<'s> {
         let (mut packed, mut places) = (Vec::new(), Vec::with_capacity(entries.len()));
         let are_packed = entries.iter().all(|(id, items)| {
             let start = packed.len();
-            let is_packed = pack(items.iter().map(Vec::as_slice), &mut packed);
+            let is_packed = pack(items.iter().map(rdb::Word::as_slice), &mut packed);
             places.push((Id(*id).ms(), Id(*id).sequence().to_be_bytes(), start..packed.len()));
             is_packed
         });
         if !are_packed {
             return entries
                 .iter()
-                .for_each(|(id, items)| self.put_entry(Id(*id), items.iter().map(Vec::as_slice)));
+                .for_each(|(id, items)| self.put_entry(Id(*id), items.iter().map(rdb::Word::as_slice)));
         }
         let entries = places
             .iter()
