@@ -33,7 +33,9 @@ use super::{
 use bytes::BufMut;
 use quorate_consensus::ProtocolKind;
 use quorate_core::base::{Digest, GROUP_ONE, GroupId, NodeId, NodeSet, SortedMap, SortedSet};
-use quorate_core::crypto::{ClusterId, Cosignature, HybridSignature, Signature, SigningKey, VerifyingKey};
+use quorate_core::crypto::{
+    ClusterId, Cosignature, HybridSignature, Signature, SigningKey, VerifyingKey, joint,
+};
 use quorate_core::wire::member_dealing;
 use quorate_core::wire::members::{MemberId, array, text};
 use std::sync::Arc;
@@ -77,7 +79,7 @@ impl Catalog {
             catalog.sections = Sections::take(bytes)?;
         }
         if let Some(classical) = take_optional(bytes)?.map(Signature) {
-            let cosignature = Cosignature::from_bytes(std::mem::take(bytes))?;
+            let cosignature = Cosignature::of_operator(std::mem::take(bytes))?;
             catalog.signature = Some(HybridSignature { classical, cosignature });
         }
         // A catalog has one encoding, so what is signed is what was sent.
@@ -87,7 +89,14 @@ impl Catalog {
 
     /// The digest of everything but the signature.
     pub fn digest(&self) -> Digest {
-        Digest(blake3::derive_key("quorate v1 catalog", &self.content()))
+        let content = match self.sections.rotations.without_joint_signatures() {
+            Some(rotations) => {
+                Catalog { sections: Sections { rotations, ..self.sections.clone() }, ..self.clone() }
+                    .content()
+            }
+            None => self.content(),
+        };
+        Digest(blake3::derive_key("quorate v1 catalog", &content))
     }
     /// Adds the operator's signature.
     pub fn sign(&mut self, operator: &SigningKey) {
@@ -98,10 +107,13 @@ impl Catalog {
         self.signature
             .as_ref()
             .is_some_and(|signature| signature.is_by(self.operator_after(operator), &self.digest().0))
+            && self.sections.rotations.has_valid_joint_signatures(self.cluster)
     }
     /// The length of its encoding once it is signed. It must not be signed yet.
     pub fn signed_len(&self) -> usize {
-        self.encode().len() + HybridSignature::size(self.default_class().is_post_quantum())
+        let joint =
+            if self.sections.governance == Default::default() { 0 } else { joint::SIGNATURE_BYTES_MAX };
+        self.encode().len() + HybridSignature::size(self.default_class().is_post_quantum()) + joint
     }
 
     fn content(&self) -> Vec<u8> {

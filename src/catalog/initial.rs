@@ -1,8 +1,10 @@
-//! [`InitialPolicies`]: the value of `cluster.policies`, through which a restored cluster keeps the policies of the old one.
+//! [`InitialPolicies`]: the value of `cluster.policies`, through which a restored cluster keeps the policies of the old one,
+//! and a founded one lists its organisations.
 //!
 //! It is encoded as [`Sections`], and is part of the cluster's fingerprint.
 
 use super::named_nodes::NamedNodes;
+use super::organisations::{Governance, Organisations};
 use super::policy::Policy;
 use super::sections::Sections;
 use quorate_core::base::{GROUP_ONE, GroupId};
@@ -20,6 +22,8 @@ pub struct InitialPolicies {
     pub zero_trust: Option<Policy>,
     /// The classes whose nodes the operator has named.
     pub named_nodes: Option<NamedNodes>,
+    /// The organisations of a founding document.
+    pub organisations: Option<Organisations>,
 }
 
 impl InitialPolicies {
@@ -33,6 +37,7 @@ impl InitialPolicies {
             quotas: self.quotas.clone(),
             policy: token_key.map(policy).map(Box::new),
             named_nodes: self.named_nodes.clone(),
+            governance: Governance { current: self.organisations.clone(), ..Governance::default() },
             ..Sections::default()
         }
     }
@@ -54,9 +59,14 @@ impl InitialPolicies {
 
     /// `None` unless [`InitialPolicies::encode`] could have written these bytes.
     pub fn decode(bytes: &[u8]) -> Option<InitialPolicies> {
-        let Sections { mut quotas, policy, named_nodes, .. } = Sections::take(&mut &*bytes)?;
+        let Sections { mut quotas, policy, named_nodes, governance, .. } = Sections::take(&mut &*bytes)?;
         quotas.retain(|_, quota| quota.version == 0);
-        let policies = InitialPolicies { quotas, zero_trust: policy.map(|policy| *policy), named_nodes };
+        let policies = InitialPolicies {
+            quotas,
+            zero_trust: policy.map(|policy| *policy),
+            named_nodes,
+            organisations: governance.current,
+        };
         (policies.encode()? == bytes).then_some(policies)
     }
 }

@@ -23,6 +23,7 @@ pub mod initial;
 pub mod moves;
 pub mod named_nodes;
 pub mod operation;
+pub mod organisations;
 mod placement;
 pub mod policy;
 pub mod quotas;
@@ -333,6 +334,7 @@ impl Catalog {
             |class| self.placement(class).goal().keys.iter().any(|(id, _)| clients::is_native(*id));
         if !self.sections.handovers.is_empty()
             || self.sections.named_nodes.is_some()
+            || self.sections.governance != Default::default()
             || self.restore().is_some()
             || self
                 .sections

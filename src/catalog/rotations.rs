@@ -18,7 +18,7 @@ use quorate_core::wire::members::array;
 pub const ROTATIONS_MAX: usize = 255;
 
 /// One replacement of the operator key.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Eq, Debug)]
 pub struct Rotation {
     /// The key that it revokes.
     pub old: VerifyingKey,
@@ -36,6 +36,14 @@ pub struct Rotations {
     pub pending: Option<Rotation>,
 }
 
+/// Each node may have got a joint signature from other delegates, so such a signature is no part of a catalog's identity.
+impl PartialEq for Rotation {
+    fn eq(&self, other: &Rotation) -> bool {
+        (self.old, self.new) == (other.old, other.new)
+            && (self.signature == other.signature || self.old.is_joint())
+    }
+}
+
 impl Rotation {
     /// The digest that a key signs to name `new` as its successor.
     pub fn digest(cluster: ClusterId, new: VerifyingKey) -> Digest {
@@ -44,9 +52,7 @@ impl Rotation {
 
     fn take(bytes: &mut &[u8]) -> Option<Rotation> {
         let (old, new) = (VerifyingKey(array(bytes)?), VerifyingKey(array(bytes)?));
-        let signature =
-            HybridSignature::from_bytes(bytes.split_off(..HybridSignature::size(old.is_post_quantum()))?)?;
-        Some(Rotation { old, new, signature })
+        Some(Rotation { old, new, signature: HybridSignature::take(bytes, old)? })
     }
 }
 
@@ -62,6 +68,22 @@ impl Rotations {
             }
         }
         known
+    }
+
+    /// What a catalog's digest covers of them, if that is not everything.
+    pub(super) fn without_joint_signatures(&self) -> Option<Rotations> {
+        let mut rotations =
+            self.complete.iter().chain(&self.pending).any(|it| it.old.is_joint()).then(|| self.clone())?;
+        let joint =
+            rotations.complete.iter_mut().chain(&mut rotations.pending).filter(|it| it.old.is_joint());
+        joint.for_each(|it| it.signature = HybridSignature::default());
+        Some(rotations)
+    }
+
+    /// Verifies the signatures that a catalog's digest does not cover.
+    pub(super) fn has_valid_joint_signatures(&self, cluster: ClusterId) -> bool {
+        let mut joint = self.complete.iter().chain(&self.pending).filter(|it| it.old.is_joint());
+        joint.all(|it| it.signature.is_by(it.old, &Rotation::digest(cluster, it.new).0))
     }
 
     /// Its bytes: complete u8 · pending u8 · (old key 32 · new key 32 · signature)...
@@ -101,6 +123,10 @@ impl Catalog {
     pub fn end_rotation(&self) -> Catalog {
         let mut next = self.successor();
         let Rotations { complete, pending } = &mut next.sections.rotations;
+        let (new, governance) = (pending.as_ref().map(|it| it.new), &mut next.sections.governance);
+        if let Some(organisations) = governance.next.take().filter(|it| it.operator() == new) {
+            governance.current = Some(organisations);
+        }
         complete.extend(pending.take());
         next.nodes_changed = next.version;
         next

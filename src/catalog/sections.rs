@@ -11,11 +11,13 @@
 //! tag 7     length u16 · the plan of the continuous backup, as JSON          Needs feature level 5, and 6 beyond 2 KiB
 //! tag 8     handovers                                                        Needs feature level 6
 //! tag 9     named nodes, also if there are none                              Needs feature level 6
+//! tag 10    governance                                                       Needs feature level 6
 //! ```
 
 use super::handovers::{self, Handovers};
 use super::named_nodes::{self, NamedNodes};
 use super::operation::{OPERATIONS_MAX, Operation};
+use super::organisations::Governance;
 use super::policy::Policy;
 use super::resize::Resize;
 use super::rotations::Rotations;
@@ -35,6 +37,7 @@ const POLICY: u8 = 6;
 const BACKUP: u8 = 7;
 const HANDOVERS: u8 = 8;
 const NAMED_NODES: u8 = 9;
+const GOVERNANCE: u8 = 10;
 /// The longest plan of a continuous backup. A post-quantum key takes 2 KiB of it.
 const BACKUP_BYTES_MAX: usize = 16 << 10;
 
@@ -65,6 +68,8 @@ pub struct Sections {
     /// The classes whose nodes the operator has named. A restored cluster has this section even if it is
     /// empty.
     pub named_nodes: Option<NamedNodes>,
+    /// The organisations, and their proposals.
+    pub governance: Governance,
 }
 
 impl Catalog {
@@ -116,6 +121,10 @@ impl Sections {
             out.push(NAMED_NODES);
             named_nodes::put(all, out);
         }
+        if self.governance != Governance::default() {
+            out.push(GOVERNANCE);
+            self.governance.put(out);
+        }
         out.push(END);
     }
 
@@ -134,6 +143,7 @@ impl Sections {
                 [QUOTAS] => sections.quotas = quotas::take(bytes)?,
                 [HANDOVERS] => sections.handovers = handovers::take(bytes)?,
                 [NAMED_NODES] => sections.named_nodes = Some(named_nodes::take(bytes)?),
+                [GOVERNANCE] => sections.governance = Governance::take(bytes)?,
                 [ROTATIONS] => sections.rotations = Rotations::take(bytes)?,
                 [RESIZE] => sections.resize = Some(Resize::take(bytes)?),
                 [POLICY] => sections.policy = Some(Box::new(Policy::take(bytes)?)),

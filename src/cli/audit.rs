@@ -53,12 +53,12 @@ pub(super) struct EventsArgs {
 
 /// An answer to `GET /audit`, or an export.
 #[derive(Deserialize)]
-struct Page {
+pub(crate) struct Page {
     /// The sequence number of the oldest entry that the node still has.
     first: u64,
     /// The sequence number of its newest entry.
-    last: u64,
-    entries: Vec<Value>,
+    pub last: u64,
+    pub entries: Vec<Value>,
 }
 
 impl Page {
@@ -77,7 +77,7 @@ fn page(address: &str, query: &str, access: &Access) -> Result<Page, Failure> {
 }
 
 /// Up to `limit` entries after `after`, or the newest. `last` is the newest entry at the start.
-fn fetch(address: &str, after: Option<u64>, limit: u64, access: &Access) -> Result<Page, Failure> {
+pub(crate) fn fetch(address: &str, after: Option<u64>, limit: u64, access: &Access) -> Result<Page, Failure> {
     let mut all = page(address, "limit=0", access)?;
     let mut after = after.unwrap_or(all.last.saturating_sub(limit)).max(all.first.saturating_sub(1));
     let end = all.last.min(after.saturating_add(limit.min(ENTRIES_MAX)));
@@ -229,7 +229,10 @@ fn verify(addresses: &[String], file: Option<&Path>, access: &Access, output: Ou
             Err(failure) => unreached.push(failure),
         }
     }
-    let Some(newest) = pages.iter().map(|(_, page)| page.last).max() else { return Err(unreached.remove(0)) };
+    let newest = pages.iter().map(|(_, page)| page.last).max().unwrap_or(u64::MAX);
+    if pages.is_empty() && export.is_none() {
+        return Err(unreached.remove(0));
+    }
     let (mut copies, mut problems) = (Vec::new(), Vec::new());
     for ((source, page), is_node) in
         pages.iter().map(|it| (it, true)).chain(export.iter().map(|it| (it, false)))
@@ -251,8 +254,12 @@ fn verify(addresses: &[String], file: Option<&Path>, access: &Access, output: Ou
         let end = head.map_or(String::new(), |head| {
             format!("; entry {} has the hash {}", head.seq, to_hex(&head.hash.0))
         });
-        let summary =
-            format!("the audit trail is intact: {count} entries, checked on {} nodes{end}", pages.len());
+        let summary = match pages.len() {
+            0 => format!(
+                "the file's {count} entries form a hash chain{end}\nno node has confirmed that hash; `quorate ctl prove --audit` writes an export that needs none"
+            ),
+            nodes => format!("the audit trail is intact: {count} entries, checked on {nodes} nodes{end}"),
+        };
         let lines = problems.is_empty().then_some(summary).into_iter().chain(problems.iter().cloned());
         lines.chain(unreached.iter().map(|why| format!("not checked: {why}"))).collect::<Vec<_>>().join("\n")
     };

@@ -7,6 +7,7 @@ use super::output::Output;
 use clap::Args;
 use quorate_consensus::bft::{CertificateChain, EpochCertificate};
 use quorate_control::members::{Control, signed};
+use quorate_control::organisations::pins;
 use quorate_replica::identity::members;
 use quorate_replica::sync::env::block_on;
 use quorate_runtime::config::Resolved;
@@ -74,7 +75,11 @@ pub fn write(
         let message = "no node returned an epoch certificate; if the membership has never changed, the configuration file is all that a client needs";
         return Err(Failure::new(Exit::Unhealthy, message));
     };
-    members::write(&certificates, &args.to).map_err(|error| Failure::io(&args.to, "write it", &error))?;
+    // A new organisation finds the others' CAs in the catalog.
+    let catalog =
+        crate::files::delegate_token(config).map(|_| block_on(pins::pinned(config, access, None)).1);
+    members::write_with(&certificates, catalog.as_ref(), &args.to)
+        .map_err(|error| Failure::io(&args.to, "write it", &error))?;
 
     output.print(
         || format!("wrote the certificate chain up to epoch {epoch} to {}", args.to.display()),

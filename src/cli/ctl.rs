@@ -20,8 +20,11 @@ use super::settings::read;
 use super::suspects::{self, SuspectsArgs};
 use super::top::{self, TopArgs};
 use crate::certificate_chain;
+use crate::organisations::govern;
 use clap::{Args, Subcommand};
+use quorate_catalog::Catalog;
 use quorate_consensus::ProtocolKind;
+use quorate_control::organisations::Change;
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_replica::status::health::{Finding, Health, State};
 use quorate_replica::status::{Client, Facts};
@@ -46,6 +49,8 @@ pub struct CtlArgs {
     group: Option<String>,
     #[command(flatten)]
     connect: crate::tls::ConnectArgs,
+    #[command(flatten)]
+    proposal: govern::ProposeArgs,
     #[command(subcommand)]
     what: Ask,
 }
@@ -140,6 +145,17 @@ enum Ask {
         #[command(subcommand)]
         what: Option<groups::trust::TrustAsk>,
     },
+    /// List the organisations that govern the cluster, or change them
+    Organisations {
+        #[command(subcommand)]
+        what: Option<govern::OrganisationsAsk>,
+    },
+    /// Have the nodes carry out a proposal that enough organisations have signed; exit 7 if it is refused
+    ///
+    /// If the change is interrupted, submit the proposal again.
+    Submit(govern::SubmitArgs),
+    /// Write a proof of a read's reply, or of the audit trail, for `quorate verify`
+    Prove(crate::proof::ProveArgs),
     /// List or verify the audit trail of anomalies, actions, outcomes and administrative commands
     Audit {
         #[command(subcommand)]
@@ -183,7 +199,20 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
     let Target { addresses, access, config, config_file } = *target;
     let token = |file: Option<&PathBuf>| nodes.token(file);
     let token_file = args.connect.token_file.as_ref();
+    let change = args.change(nodes.governed.as_ref())?;
+    if change.is_some() || args.proposal.propose.is_some() {
+        return govern::propose(
+            &args.proposal,
+            (change, nodes.governed.is_some()),
+            (target, token(token_file)?),
+            output,
+        );
+    }
     match &args.what {
+        Ask::Organisations { what } => govern::run(what.as_ref(), target, token(token_file)?, output),
+        Ask::Prove(what) => crate::proof::prove(what, target, &nodes.authorize(token_file)?, output),
+        Ask::Submit(what) => govern::submit(what, target, token(token_file)?, output),
+        Ask::Keys { what } if nodes.governed.is_some() => members::change_own_keys(what, target, output),
         Ask::Evidence(what) => evidence::run(what, addresses, config, nodes.group.as_ref(), access, output),
         Ask::Profile(what) => {
             crate::diagnostics::profile(what, addresses, &nodes.authorize(token_file)?, output)
@@ -245,6 +274,8 @@ struct Nodes {
     token_file: Option<PathBuf>,
     config: Option<Resolved>,
     group: Option<ChosenGroup>,
+    /// The catalog, if organisations govern the cluster.
+    governed: Option<Catalog>,
 }
 
 /// One node's answer.
@@ -266,8 +297,12 @@ impl Nodes {
         let mut addresses = admin_endpoints(&endpoints)?;
         let config = args.config.as_ref().map(|path| read(path)).transpose()?;
         let is_offline = matches!(&args.what, Ask::Evidence(what) if what.is_offline());
-        let access =
-            if is_offline { Access::plain() } else { args.connect.access(config.as_ref(), wants_tls)? };
+        let (access, catalog) = if is_offline {
+            (Access::plain(), None)
+        } else {
+            args.connect.access_and_catalog(config.as_ref(), wants_tls)?
+        };
+        let governed = catalog.filter(|catalog| catalog.organisations().is_some());
         if let Some(config) = config.as_ref().filter(|_| addresses.is_empty() && !is_offline) {
             addresses = present(config, &access);
         }
@@ -278,7 +313,7 @@ impl Nodes {
         let token_file = config.as_ref().map(crate::files::token_file);
         let group =
             args.group.as_ref().map(|typed| ChosenGroup::find(&addresses, typed, &access)).transpose()?;
-        Ok(Nodes { addresses, access, token_file, config, group })
+        Ok(Nodes { addresses, access, token_file, config, group, governed })
     }
 
     fn group_id(&self) -> Result<Option<GroupId>, Failure> {
@@ -342,6 +377,18 @@ impl Nodes {
 }
 
 impl CtlArgs {
+    /// The change that the command asks for, if organisations must approve it.
+    fn change(&self, governed: Option<&Catalog>) -> Result<Option<Change>, Failure> {
+        match (&self.what, governed) {
+            (Ask::Organisations { what: Some(what) }, _) => what.change(),
+            (Ask::Groups { what: Some(what) }, Some(_)) => what.change(),
+            (Ask::Members { what: Some(what) }, Some(_)) => what.change(self.group.as_deref().map(str::trim)),
+            (Ask::Trust { what: Some(what) }, Some(_)) => Ok(what.change()),
+            (Ask::Backup { what: Some(what), .. }, Some(catalog)) => what.change(catalog),
+            _ => Ok(None),
+        }
+    }
+
     fn check_group(&self) -> Result<(), Failure> {
         let why = match &self.what {
             _ if self.group.is_none() => return Ok(()),

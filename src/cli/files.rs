@@ -4,6 +4,7 @@ use crate::exit::Failure;
 use quorate_core::base::NodeId;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs as durable;
+use quorate_runtime::http::token::{Token, key_in};
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
@@ -48,9 +49,14 @@ pub(crate) fn operator_token_file(config: &Resolved) -> PathBuf {
     config.admin.token_file.with_file_name(OPERATOR_TOKEN)
 }
 
-/// The token that commands use by default: the operator's, if it is there.
+/// The node's admin token, if it holds the delegate key of an organisation.
+pub(crate) fn delegate_token(config: &Resolved) -> Option<Token> {
+    Token::read(&config.admin.token_file).ok().filter(|token| key_in(token).is_some())
+}
+
+/// The token that commands use by default: the operator's, if it is there and no organisation runs the node.
 pub(crate) fn token_file(config: &Resolved) -> PathBuf {
     Some(operator_token_file(config))
-        .filter(|file| file.exists())
+        .filter(|file| file.exists() && delegate_token(config).is_none())
         .unwrap_or_else(|| config.admin.token_file.clone())
 }

@@ -84,6 +84,11 @@ fn create_in(
 ) -> Result<NodeLayout, Failure> {
     let group = super::settings::read(of)?;
     check_can_change(&group, of)?;
+    if crate::files::delegate_token(&group).is_some() {
+        return Err(Failure::usage(
+            "organisations govern this cluster; list the node with `quorate org create`, and see `quorate ctl organisations change`",
+        ));
+    }
     args.security.check_joins(&group)?;
     let access = tls::access_for(&group)?;
     let region = check_region(&group, region).map_err(Failure::usage)?;
@@ -295,12 +300,7 @@ impl Newcomer {
             text += &member_toml("members", member);
             text += &config::regions::line("region", cluster.regions.of(member.id));
         }
-        for client in &cluster.clients {
-            text += &format!(
-                "\n[[cluster.clients]]\nid = {}\nkey = \"{}\"\nsigning_key = \"{}\"\n",
-                client.id, client.key, client.signing_key
-            );
-        }
+        text.extend(cluster.clients.iter().map(crate::init::config_file::client_toml));
         let (id, peer, client) = (node.id, node.peer.clone(), node.client.clone());
         let (public, signing) = (key.public(), Some(key.signing().public()));
         let admin = Some(node.admin.clone());

@@ -7,6 +7,7 @@ mod readdress;
 pub(crate) mod report;
 pub(crate) mod spare;
 
+pub(crate) use keys::change_own_keys;
 pub use keys::{KeysAsk, change_keys};
 
 pub(crate) use quorate_control::members::nodes;
@@ -22,6 +23,7 @@ use quorate_catalog::Catalog;
 use quorate_consensus::bft::EpochCertificate;
 use quorate_control::members::blocking::{write_certificates, write_charter};
 use quorate_control::members::{Control, Edit, Joiner, Options, Outcome, Request, Signer};
+use quorate_control::organisations::Change;
 use quorate_core::base::NodeId;
 use quorate_core::crypto::{PublicKey, SecretKey, SigningKey, VerifyingKey};
 use quorate_core::wire::members::{Member, MemberId, MemberRole, Membership};
@@ -229,6 +231,49 @@ fn located<'a>(
         .ok_or_else(|| Failure::usage("this change needs a node's configuration; pass --config FILE"))
 }
 
+impl MembersCommand {
+    /// The change that organisations would have to approve. `class` is the value of `--group`.
+    pub(crate) fn change(&self, class: Option<&str>) -> Result<Option<Change>, Failure> {
+        let (remove, add, how) = match (self, class) {
+            (MembersCommand::Resume(_), _) => return Ok(Some(Change::Resume {})),
+            (MembersCommand::Cancel(_), _) => return Ok(Some(Change::Cancel {})),
+            (MembersCommand::Change(MembersAsk::List | MembersAsk::Charter(_)), _) => return Ok(None),
+            (
+                MembersCommand::Change(MembersAsk::Add(AddArgs {
+                    id: id @ Some(_),
+                    role: Role::Voter,
+                    node,
+                })),
+                Some(_),
+            ) => (None, *id, &node.how),
+            (MembersCommand::Change(MembersAsk::Remove(args)), Some(_)) => (Some(args.id), None, &args.how),
+            (
+                MembersCommand::Change(MembersAsk::Replace(ReplaceArgs {
+                    id,
+                    with: with @ Some(_),
+                    node,
+                    ..
+                })),
+                Some(_),
+            ) => (Some(*id), *with, &node.how),
+            _ => {
+                return Err(Failure::usage(
+                    "each organisation lists its nodes and native clients in its public file; propose a new one with `quorate ctl organisations change --admit`",
+                ));
+            }
+        };
+        let (name, remove, add) =
+            (class.unwrap_or_default().into(), remove.map(MemberId::get), add.map(MemberId::get));
+        Ok(Some(Change::ClassMembers {
+            name,
+            remove,
+            add,
+            f: how.faulty,
+            accept_data_loss: how.accept_data_loss,
+        }))
+    }
+}
+
 /// Runs a subcommand, on the class with this name if there is one.
 pub(crate) fn run(
     command: &MembersCommand,
@@ -336,7 +381,7 @@ fn add_client(session: &Session<'_>, args: &AddClientArgs) -> Result<(), Failure
 }
 
 /// Reads a native client's key, and creates it if it is missing. A repeated command finds the key of its first attempt.
-fn client_key(path: &Path, post_quantum: bool) -> Result<SecretKey, Failure> {
+pub(crate) fn client_key(path: &Path, post_quantum: bool) -> Result<SecretKey, Failure> {
     if !path.exists() {
         let written = generate(None, Purpose::Node, post_quantum).and_then(|text| write(path, &text));
         written.map_err(|error| Failure::io(path, "write it", &error))?;
@@ -463,7 +508,7 @@ impl<'a> Session<'a> {
         report::submit(
             &control,
             request,
-            &Options { dry_run, force, faulty, accept_data_loss, how_to_start, by_healing: false },
+            &Options { dry_run, force, faulty, accept_data_loss, how_to_start, ..Options::default() },
         )
     }
 

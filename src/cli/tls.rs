@@ -5,7 +5,7 @@ mod setup;
 
 pub(crate) use connect::{BenchSecurity, ConnectArgs, access_for, without_scheme};
 pub use setup::Security;
-pub(crate) use setup::{Joining, is_file_of_tls, replace_authority};
+pub(crate) use setup::{Joining, is_file_of_tls, issue_own, own_authority, replace_authority};
 
 use crate::exit::{Exit, Failure};
 use crate::files::{make_dir, sync_dir, write_new};

@@ -10,5 +10,7 @@ pub mod leader_regions;
 pub mod members;
 pub mod network_split;
 pub mod offline;
+pub mod organisations;
+pub mod proofs;
 pub mod resp_client;
 mod s3;

@@ -15,7 +15,7 @@ use quorate_core::base::canary::Canary;
 use quorate_sim::ProtocolName::{MultiPaxos, Paxos};
 use quorate_sim::asynchronous::Strategy;
 use quorate_sim::full::{Swarm, World};
-use quorate_sim::{absences, operations, reads, regions, restores};
+use quorate_sim::{absences, operations, organisations, reads, regions, restores};
 
 /// A directed test of one module, with its name.
 macro_rules! directed {
@@ -186,6 +186,8 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::FormerReplicaDeleted, directed!(absences::removals)),
     (Canary::BackupOfOneReplica, directed!(operations::backups_during_a_split)),
     (Canary::ChangeBeforeCheck, directed!(operations::unfit_removals)),
+    (Canary::ProposalReplayed, directed!(organisations::unapproved_changes)),
+    (Canary::ProposalOneSignatureShort, directed!(organisations::unapproved_changes)),
     (Canary::BackupWithoutBarrier, directed!(operations::backups_during_transfers)),
     (Canary::BackupTrustsSilence, directed!(World::backup_from_an_isolated_node)),
     (Canary::ForwardedWriteTrusted, directed!(operations::zero_trust)),

@@ -1,4 +1,4 @@
-"""Follows docs/operating/deploy.md. deploy.rs runs it as root in new network, mount and process namespaces: deploy.py manual|compose|kubernetes BINARY DIR."""
+"""Follows deploy.md and organisations.md of docs/operating. deploy.rs runs it as root in new network, mount and process namespaces: deploy.py PART BINARY DIR."""
 
 import json
 import os
@@ -26,8 +26,8 @@ STAND_INS = {
 }
 
 
-def sh(script):
-    subprocess.run(["bash", "-exc", script], check=True, timeout=240)
+def sh(script, timeout=240):
+    subprocess.run(["bash", "-exc", script], check=True, timeout=timeout)
 
 
 def until(command):
@@ -67,6 +67,22 @@ def manual():
     assert "leader_elected" in collected and "turns\"" not in collected
     assert not [path for path in secrets if max(path.read_text().split(), key=len) in collected]
     until("grep 'SIGHUP: reloaded.*log_lines.level' a/srv/log")
+
+
+def organisations():
+    make_hosts("abcde")
+    sh("ip link set lo up")
+    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/operating/organisations.md").read_text(), re.DOTALL)
+    checks = dict(re.findall(r"^# before (.*)\n((?:.+\n)+)", Path(__file__).with_name("organisations.sh").read_text(), re.MULTILINE))
+    script = checks.pop("all")
+    for block in [*blocks, "# the end\n"]:
+        script += "".join(checks.pop(words) for words in list(checks) if words in block) + block
+    assert not checks, checks
+    sh(script, timeout=600)
+    secrets = {max(path.read_text().split(), key=len): path.parent.name for org in ("acme", "bolt", "core", "dyno", "echo") for path in Path(org).iterdir() if path.suffix in (".key", ".token", ".password")}
+    for path in [*Path().glob("*.toml"), *Path().glob("*.proof"), *Path().glob("*/*.org"), *Path().glob("?/etc/quorate/*")]:
+        owners = {owner for secret, owner in secrets.items() if path.is_file() and secret in path.read_text()}
+        assert all(path.parts[0] == owner[0] for owner in owners), (path, owners)
 
 
 def container(host, words, mounts, environment):
@@ -157,4 +173,4 @@ os.chdir("/mnt")
 search_path = f"/mnt/bin:{os.environ['PATH']}:/usr/sbin"
 os.environ.clear()
 os.environ["PATH"] = search_path
-{"manual": manual, "compose": compose, "kubernetes": kubernetes}[part]()
+{"manual": manual, "organisations": organisations, "compose": compose, "kubernetes": kubernetes}[part]()

@@ -7,7 +7,7 @@ use super::load::Load;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// Runs one part of `deploy.py` (`manual`, `compose` or `kubernetes`), which follows the deployment guide in
+/// Runs one part of `deploy.py` (`manual`, `organisations`, `compose` or `kubernetes`), which follows the manual in
 /// new network and process namespaces. The container parts run with io_uring disabled.
 fn follow(part: &str) {
     let has_tools = ["python3", "ip", "redis-cli", "openssl", "curl"].into_iter().all(has)
@@ -25,7 +25,7 @@ fn follow(part: &str) {
         concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/deploy.py"),
         part,
     ]);
-    if part != "manual" {
+    if ["compose", "kubernetes"].contains(&part) {
         // SAFETY: the closure makes two system calls and allocates nothing.
         unsafe { command.pre_exec(without_io_uring) };
     }
@@ -37,6 +37,12 @@ fn follow(part: &str) {
 #[test]
 fn the_manual_leads_to_a_report_from_two_agents() {
     follow("manual");
+}
+
+/// `organisations.sh` has the attacks and the checks between the page's steps.
+#[test]
+fn four_organisations_get_from_nothing_to_an_audit_and_none_can_act_alone() {
+    follow("organisations");
 }
 
 #[test]

@@ -62,6 +62,14 @@ enum Command {
     },
     /// Install a bundle of `init --hosts` on this host, and start its node as a systemd service
     Install(crate::install::InstallArgs),
+    /// Found or join a cluster of organisations that do not trust each other
+    #[command(subcommand)]
+    Org(crate::organisations::OrgCommand),
+    /// Read or sign a proposal to change a cluster of organisations
+    #[command(subcommand)]
+    Proposal(crate::organisations::ProposalCommand),
+    /// Check a proof of `ctl prove` without the cluster; exit 7 if it is invalid
+    Verify(crate::proof::VerifyArgs),
     /// Create a new cluster from a backup
     ///
     /// Exits with 7 if the file is damaged.
@@ -236,6 +244,9 @@ impl Cli {
                 }
             }
             Command::Install(args) => crate::install::run(args, self.output),
+            Command::Org(command) => crate::organisations::run(command, self.output),
+            Command::Proposal(command) => crate::organisations::run_proposal(command, self.output),
+            Command::Verify(args) => crate::proof::verify(args, self.output),
             Command::RestoreClass(args) => crate::restore_class::run(args, self.output),
             Command::RestoreNode(args) => backup::node::run(args, self.output),
             Command::Restore(args) => backup::restore::run(args, self.output),

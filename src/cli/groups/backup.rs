@@ -11,10 +11,12 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
+use quorate_catalog::Catalog;
 use quorate_catalog::sections::backup_bytes_max;
 use quorate_control::backup::continuous::{PATH, Plan, Status};
 use quorate_control::backup::{Progress as _, show_time};
 use quorate_control::members::survey::Survey;
+use quorate_control::organisations::Change;
 use quorate_core::base::level;
 use quorate_replica::status::Client;
 use quorate_runtime::config::units::{self, show_duration};
@@ -107,6 +109,22 @@ pub(crate) fn run(
             output,
         ),
     }
+}
+
+impl BackupAsk {
+    /// The change that organisations would have to approve.
+    pub(crate) fn change(&self, catalog: &Catalog) -> Result<Option<Change>, Failure> {
+        let plan = match self {
+            BackupAsk::Start(args) => Some(text_of(&args.plan(Plan::of(catalog).as_ref(), None)?)?),
+            BackupAsk::Stop(_) => None,
+            BackupAsk::Status | BackupAsk::Checkpoint(_) => return Ok(None),
+        };
+        Ok(Some(Change::Backup { plan }))
+    }
+}
+
+fn text_of(plan: &Plan) -> Result<String, Failure> {
+    serde_json::to_string(plan).map_err(|_| Failure::usage("--credentials-file is not UTF-8; rename it"))
 }
 
 fn default_plan() -> Plan {
@@ -212,8 +230,7 @@ fn start(args: &StartArgs, target: &Target<'_>, token: Token, output: Output) ->
     let running = Plan::of(&survey.catalog);
     let stopped = if running.is_none() { stopped_plan(&survey.addresses, target.access)? } else { None };
     let plan = args.plan(running.as_ref(), stopped)?;
-    let text = serde_json::to_string(&plan)
-        .map_err(|_| Failure::usage("--credentials-file is not UTF-8; rename it"))?;
+    let text = text_of(&plan)?;
     let (bytes, limit) = (text.len(), backup_bytes_max(survey.cluster.level));
     if limit < bytes {
         let cure = match bytes <= backup_bytes_max(level::V6) {

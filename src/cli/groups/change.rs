@@ -6,7 +6,6 @@ use crate::operator_key::read_key;
 use crate::output::Output;
 use quorate_catalog::change::{Change, Request};
 use quorate_catalog::{Catalog, Class, ClassState};
-use quorate_control::members::Failure as Stopped;
 use quorate_control::members::blocking::sign_present;
 use quorate_control::members::catalog::Driver;
 use quorate_control::members::settings::check_not_rotating;
@@ -28,8 +27,6 @@ pub(super) fn run(
     let adds_byzantine =
         matches!(&request, Request::Create(new) if new.protocol.capabilities().is_byzantine());
     let survey = target.survey(adds_byzantine, access)?;
-    let named_nodes = request.named_nodes();
-    let request = request.placed(&survey.catalog, &survey.nodes).map_err(Stopped::from)?;
     if let Request::Drop(name) = &request
         && std::io::stderr().is_terminal()
     {
@@ -41,19 +38,7 @@ pub(super) fn run(
         quorate_control::members::resize::check_not_resizing(&survey.catalog)?;
         witnesses = block_on(survey.witnesses(access.wait(), target.access));
     }
-    let request = request.with_witness(
-        &survey.catalog,
-        &survey.nodes,
-        if replicas.is_none() { witnesses } else { NodeSet::default() },
-    );
-    let change =
-        Change::new(request, survey.cluster.clone()).and_then(|change| change.among(survey.nodes.clone()));
-    let mut change = change
-        .map_err(Stopped::from)?
-        .with_named_nodes(named_nodes)
-        .accepting_loss(accepts_loss)
-        .with_replicas(replicas)
-        .map_err(Failure::usage)?;
+    let mut change = survey.begin_change(request, witnesses, replicas, accepts_loss)?;
     let driver = connect(&survey, target, access, token.clone(), output)?;
     let catalog = driver.carry_out(&mut change, driver.believe(survey.catalog.clone())?)?;
     let result = finish(&driver, &survey, &change, (&catalog, survey.nodes.voters.or(witnesses)), output);

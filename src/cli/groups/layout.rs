@@ -16,13 +16,13 @@ use serde_json::json;
 pub(crate) struct ResizeArgs {
     /// Name of the class, or `default`
     #[arg(long)]
-    name: String,
+    pub(super) name: String,
     /// The new number of partitions, 1 to 256 [default: as it is]
     #[arg(long, value_name = "K", value_parser = groups::partitions)]
-    partitions: Option<u32>,
+    pub(super) partitions: Option<u32>,
     /// Keep each partition on this many nodes, or on `all` [default: as it is]
     #[arg(long, value_name = "R", value_parser = replicas)]
-    replicas: Option<u8>,
+    pub(super) replicas: Option<u8>,
     /// With zero trust: the nodes that may copy the keys of a Byzantine-tolerant class, comma-separated
     #[arg(long, value_name = "IDS", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
     trust_nodes: Vec<u32>,

@@ -25,6 +25,7 @@ use quorate_catalog::regions::Locality;
 use quorate_consensus::ProtocolKind;
 use quorate_control::members::survey::{self, Survey};
 use quorate_control::members::{self, Control, Options, Outcome, Signer};
+use quorate_control::organisations::Change;
 use quorate_core::base::NodeSet;
 use quorate_runtime::config::{Resolved, groups, regions, units};
 use quorate_runtime::http::client::Access;
@@ -184,6 +185,46 @@ impl Target<'_> {
     fn survey(&self, adds_byzantine: bool, access: &AccessArgs) -> Result<Survey, Failure> {
         let target = survey::Target { addresses: self.addresses, config: self.config, access: self.access };
         Ok(Survey::ask(&target, adds_byzantine, access.wait())?)
+    }
+}
+
+impl GroupsAsk {
+    /// The change that organisations would have to approve.
+    pub(super) fn change(&self) -> Result<Option<Change>, Failure> {
+        Ok(Some(match self {
+            GroupsAsk::List => return Ok(None),
+            GroupsAsk::Create(args) if !args.regions.is_empty() || args.leader_region.is_some() => {
+                return Err(Failure::usage(
+                    "a cluster of organisations has no regions; name the class's nodes with --nodes",
+                ));
+            }
+            GroupsAsk::Create(args) => Change::CreateClass {
+                name: args.name.clone(),
+                protocol: args.protocol.name().into(),
+                prefix: args.prefix.clone(),
+                nodes: args.nodes.map(|nodes| nodes.iter().map(|id| id.0).collect()),
+                partitions: args.partitions,
+                replicas: args.replicas,
+                maxmemory: args.maxmemory,
+            },
+            GroupsAsk::Drop(args) => {
+                Change::DropClass { name: args.name.clone(), accept_data_loss: args.accept_data_loss }
+            }
+            GroupsAsk::SetProtocol(args) => {
+                Change::SetProtocol { name: args.name.clone(), protocol: args.to.name().into() }
+            }
+            GroupsAsk::SetQuota(args) => Change::SetQuota {
+                name: args.name.clone(),
+                maxmemory: args.maxmemory,
+                policy: args.maxmemory_policy.clone(),
+            },
+            GroupsAsk::Resize(args) => Change::Resize {
+                name: args.name.clone(),
+                partitions: args.partitions,
+                replicas: args.replicas,
+            },
+            GroupsAsk::Rebalance(_) => Change::Rebalance {},
+        }))
     }
 }
 

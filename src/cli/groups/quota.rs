@@ -17,13 +17,13 @@ use serde_json::json;
 pub(crate) struct QuotaArgs {
     /// Name of the class, or `default`
     #[arg(long)]
-    name: String,
+    pub(super) name: String,
     /// Memory quota of all its partitions together, like 512MiB; 0 for no limit
     #[arg(long, value_name = "SIZE", value_parser = units::size)]
-    maxmemory: u64,
+    pub(super) maxmemory: u64,
     /// Which keys a full class deletes [default: as before, at first noeviction]
     #[arg(long, value_name = "POLICY", value_parser = PossibleValuesParser::new(Eviction::ALL.map(|it| it.1)))]
-    maxmemory_policy: Option<String>,
+    pub(super) maxmemory_policy: Option<String>,
     /// Print the steps; change nothing
     #[arg(long)]
     dry_run: bool,

@@ -16,10 +16,10 @@ use serde_json::json;
 pub(crate) struct SwitchArgs {
     /// Name of the class
     #[arg(long)]
-    name: String,
+    pub(super) name: String,
     /// Its new protocol: raft, paxos, multi-paxos, pbft, honeybadger or hierarchical
     #[arg(long, value_name = "PROTOCOL", value_parser = groups::protocol)]
-    to: ProtocolKind,
+    pub(super) to: ProtocolKind,
     /// Print the steps, and what the class tolerates before and after; change nothing
     #[arg(long)]
     dry_run: bool,

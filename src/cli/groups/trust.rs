@@ -11,7 +11,9 @@ use clap::{Args, Subcommand};
 use quorate_consensus::ProtocolKind;
 use quorate_control::members::survey::{self, Survey};
 use quorate_control::members::{Request, Trust};
+use quorate_control::organisations::Change;
 use quorate_core::base::NodeId;
+use quorate_core::base::hex::to_hex;
 use quorate_core::crypto::SigningKey;
 use quorate_resp::acl::{decode_list, hash_password};
 use quorate_runtime::config::{HealingMode, is_local};
@@ -102,6 +104,34 @@ pub(crate) enum TrustAsk {
         #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
         token_file: Option<PathBuf>,
     },
+}
+
+impl TrustAsk {
+    /// The change that organisations would have to approve.
+    pub(crate) fn change(&self) -> Option<Change> {
+        // The other organisations read the proposal, so it gets only the hashes of passwords.
+        let hashed = |word: &String| match word.split_at_checked(1) {
+            Some((">", password)) => format!("#{}", to_hex(&hash_password(password.as_bytes()))),
+            Some(("<", password)) => format!("!{}", to_hex(&hash_password(password.as_bytes()))),
+            _ => word.clone(),
+        };
+        match self {
+            TrustAsk::Status | TrustAsk::Enable(_) | TrustAsk::Token { .. } => None,
+            TrustAsk::Client { id, rules, .. } => {
+                Some(Change::ClientRules { client: *id, rules: rules.clone() })
+            }
+            TrustAsk::Acl { reset, words, .. } => {
+                let plain = if words.first().is_some_and(|it| it.eq_ignore_ascii_case("setuser")) {
+                    2
+                } else {
+                    words.len()
+                };
+                let words = words.iter().take(plain).cloned().chain(words.iter().skip(plain).map(hashed));
+                Some(Change::Users { reset: *reset, words: words.collect() })
+            }
+            TrustAsk::Healing { mode, .. } => Some(Change::Healing { mode: mode.clone() }),
+        }
+    }
 }
 
 pub(crate) fn run(

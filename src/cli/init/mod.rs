@@ -3,6 +3,7 @@
 //!
 //! It never overwrites a file, which may be the only copy of a key or of data.
 
+pub(crate) mod config_file;
 pub(crate) mod hosts;
 pub(crate) mod regions;
 pub(crate) mod topology;
@@ -12,12 +13,14 @@ use super::output::{Output, columns};
 use super::tls::Security;
 use crate::files::{NodeLayout, OPERATOR_TOKEN, READ_TOKEN, make_dir, sync_dir, write_new};
 use clap::Args;
+use config_file::{ConfigFile, Host};
 use quorate_consensus::Capabilities;
 use quorate_core::base::NodeId;
 use quorate_core::base::hex::to_hex;
 use quorate_core::crypto::threshold::Dealing;
 use quorate_core::crypto::{ClusterId, SecretKey, SigningKey};
 use quorate_core::limits::{CLIENTS_MAX, NODES_MAX};
+use quorate_core::wire::members::MemberId;
 use quorate_runtime::config::{self, ProtocolKind, units};
 use quorate_runtime::http::token::{self, Token};
 use quorate_runtime::io::entropy::{Entropy, SystemEntropy, random_bytes};
@@ -477,8 +480,7 @@ impl Plan {
 
     fn shares_its_host(&self, node: &NodeLayout) -> bool {
         let host = |node: &NodeLayout| node.peer.rsplit_once(':').map(|(host, _)| host.to_ascii_lowercase());
-        self.together
-            || self.layout.nodes.iter().any(|other| other.id != node.id && host(other) == host(node))
+        self.layout.nodes.iter().any(|other| other.id != node.id && host(other) == host(node))
     }
 
     /// Returns the file of the read-only token for metrics scrapers, if reads need a token.
@@ -495,64 +497,39 @@ impl Plan {
         !self.together || self.topology.needs_password
     }
 
-    /// The configuration of one node: what differs from the defaults, and all members.
     fn toml(&self, place: usize) -> String {
-        let node = &self.layout.nodes[place];
-        let mut text = format!(
-            "# Written by `quorate init`. Run `quorate config show --config FILE` on this file to list all settings.\n\n\
-             [node]\nid = {id}\ndir = \"node-{id}\"\nkey_file = \"node-{id}.key\"\n\n\
-             [admin]\ntoken_file = \"admin.token\"\n{read_token}{tls}\n\
-             [log]\nsegment_bytes = \"{segment}\"\n\n",
-            id = node.id,
-            read_token = String::from_iter(
-                self.read_token_file().map(|_| format!("read_token_file = \"{READ_TOKEN}\"\n"))
-            ),
-            tls = self.security.to_toml(node),
-            segment = units::show_size(self.segment_bytes),
-        );
-        let protocol =
-            (!self.protocol.is_default()).then(|| format!("protocol = \"{}\"\n", self.protocol.name()));
-        // With zero trust, a small `clock_skew_max` bounds how early a faulty primary can expire keys.
-        let skew = self.topology.token_key.as_ref().map(|_| "clock_skew_max = \"1s\"\n".into());
-        let group: String = [protocol, self.layout.faulty.map(|f| format!("f = {f}\n")), skew]
-            .into_iter()
-            .flatten()
-            .collect();
-        if !group.is_empty() {
-            text += &format!("[group]\n{group}\n");
-        }
-        if let Some(bytes) = self.topology.maxmemory {
-            text += &format!("[store]\nmaxmemory = \"{}\"\n\n", units::show_size(bytes));
-        }
-        let cores = if self.together { "" } else { "cores = \"auto\"\n" };
-        // Nodes that are pinned to the same cores would only wait for each other.
-        let pin = if self.shares_its_host(node) { "pin = false\n" } else { "" };
-        text += &format!("[placement]\n{cores}{pin}\n");
-        let password = if self.has_password() { "password_file = \"client.password\"\n" } else { "" };
-        text += &format!("[client]\n{}{password}\n", node.cluster_port_line());
-        text += &format!("[cluster]\nid = \"{}\"\n", self.layout.cluster);
-        text += &format!("initial_level = {}\n", quorate_core::base::level::NEWEST);
-        text += self.security.cluster_toml();
-        text += &format!("operator = \"{}\"\n", self.operator.public());
-        text.extend(
-            self.topology.token_key.as_ref().map(|key| format!("zero_trust = \"{}\"\n", key.public())),
-        );
-        text += &config::dealings::to_toml(&self.dealings);
-        text += &self.topology.to_toml();
-        for (member, key) in self.layout.nodes.iter().zip(&self.keys) {
-            let region = self.topology.regions.as_ref().map(|it| it.region_of(member.id, self.keys.len()));
-            text += &member_toml("members", &member.as_member(key));
-            text += &config::regions::line("region", region);
-        }
-        for (client, key) in self.layout.clients.iter().zip(&self.client_keys) {
-            text += &format!(
-                "\n[[cluster.clients]]\nid = {}\nkey = \"{}\"\nsigning_key = \"{}\"\n",
-                client.id,
-                key.public(),
-                key.signing().public()
-            );
-        }
-        text
+        let (layout, node) = (&self.layout, &self.layout.nodes[place]);
+        let client = |(client, key): (&ClientLayout, &SecretKey)| config::NativeClient {
+            id: client.id,
+            key: key.public(),
+            signing_key: key.signing().public(),
+        };
+        let file = ConfigFile {
+            command: "init",
+            cluster: layout.cluster,
+            level: quorate_core::base::level::NEWEST,
+            protocol: self.protocol,
+            faulty: layout.faulty,
+            security: self.security,
+            has_read_token: self.read_token_file().is_some(),
+            has_password: self.has_password(),
+            segment_bytes: self.segment_bytes,
+            operator: self.operator.public(),
+            token_key: self.topology.token_key.as_ref().map(SigningKey::public),
+            dealings: &self.dealings,
+            topology: &self.topology,
+            members: layout.nodes.iter().zip(&self.keys).map(|(node, key)| node.as_member(key)).collect(),
+            clients: layout.clients.iter().zip(&self.client_keys).map(client).collect(),
+        };
+        let host = if self.together {
+            Host::Loopback
+        } else if self.shares_its_host(node) {
+            Host::Shared
+        } else {
+            Host::Own
+        };
+        let id = MemberId::new(node.id.0.into()).expect("ids begin with 1");
+        file.text(id, node, &format!("node-{id}.key"), host, None)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{HowArgs, Session, located, member_id, report};
 use crate::exit::{Exit, Failure};
+use crate::groups::Target;
 use crate::healing;
 use crate::operator_key::read_key;
 use crate::output::Output;
@@ -76,6 +77,32 @@ pub fn change_keys(
             rotate_operator(&Session::new(nodes, (config, file), how, access, output)?, to)
         }
     }
+}
+
+/// `change_keys` in a cluster of organisations, each of which rotates the keys of its own nodes alone.
+pub(crate) fn change_own_keys(ask: &KeysAsk, target: &Target<'_>, output: Output) -> Result<(), Failure> {
+    let KeysAsk::Rotate(args @ RotateArgs { id: Some(id), how, .. }) = ask else {
+        return Err(Failure::usage(
+            "organisations govern this cluster; rotate your own node with --id, or propose new keys with `quorate ctl organisations change`",
+        ));
+    };
+    if how.dry_run {
+        return Err(Failure::usage("--dry-run is not available in a cluster of organisations; leave it out"));
+    }
+    let (config, file) = located(target.config, target.config_file)?;
+    let session = Session::new(target.addresses, (config, file), how, target.access, output)?;
+    let key = read_key(
+        &how.operator_key.clone().unwrap_or_else(|| file.with_file_name(crate::organisations::KEY_FILE)),
+    )?;
+    let proposal = block_on(session.control.propose_rotation(*id, &key))?;
+    let membership = block_on(session.control.submit_proposal(&proposal))?;
+    let rotation = Rotation { session, config, args };
+    let renewed = rotation.renew_certificate(*id, &membership)?;
+    let renewed = renewed
+        .map_or(rotation.unrenewed().into(), |expiry| format!("; its new certificate expires on {expiry}"));
+    let summary = format!("node {id} has new keys; its old ones are revoked{renewed}");
+    report::print_members(&Outcome { summary, membership, ..Outcome::default() }, true, output);
+    Ok(())
 }
 
 fn rotate_operator(session: &Session<'_>, to: &Path) -> Result<(), Failure> {

@@ -5,6 +5,9 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
 use quorate_bench::cli::BenchArgs;
+use quorate_catalog::Catalog;
+use quorate_control::organisations::pins;
+use quorate_replica::sync::env::block_on;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::Token;
@@ -61,7 +64,20 @@ impl ConnectArgs {
     /// Returns the TLS settings and the read token for admin endpoints, from the flags or else from `config`.
     /// `wants_tls` says that an endpoint's scheme or another flag asks for TLS.
     pub fn access(&self, config: Option<&Resolved>, wants_tls: bool) -> Result<Access, Failure> {
+        self.access_and_catalog(config, wants_tls).map(|(access, _)| access)
+    }
+
+    /// Like `access`. On the node of an organisation, it also returns the catalog that lists the others' CAs.
+    pub fn access_and_catalog(
+        &self,
+        config: Option<&Resolved>,
+        wants_tls: bool,
+    ) -> Result<(Access, Option<Catalog>), Failure> {
         let tls = self.connector(config, wants_tls)?;
+        if let Some((config, token)) = config.zip(config.and_then(crate::files::delegate_token)) {
+            let (access, catalog) = block_on(pins::pinned(config, &Access::new(tls, Some(token)), None));
+            return Ok((access, Some(catalog)));
+        }
         let is_closed = config.is_some_and(|config| !config.admin.open_reads);
         // Use a token even if this node's reads are open, because those of other nodes may not be.
         let configured = config.map(|Resolved { admin, .. }| {
@@ -75,7 +91,7 @@ impl ConnectArgs {
             }
             token => token.and_then(Result::ok),
         };
-        Ok(Access::new(tls, read_token))
+        Ok((Access::new(tls, read_token), None))
     }
 }
 

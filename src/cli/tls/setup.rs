@@ -42,6 +42,23 @@ fn issue(authority: &Authority, dir: &Path, id: u32, node: &NodeLayout) -> Resul
     write_issued(&authority.issue(&node_subject(id, hosts))?, &cert, &key)
 }
 
+/// Returns the certificate of the CA in `dir`, which it creates if there is none.
+pub(crate) fn own_authority(dir: &Path) -> Result<String, Failure> {
+    let file = dir.join(CA_CERT);
+    if !file.exists() {
+        create_authority(dir)?;
+    }
+    durable::read_to_string(&file).map_err(|error| Failure::io(&file, "read it", &error))
+}
+
+/// Gives a node a certificate from the CA in `dir`, unless it has one.
+pub(crate) fn issue_own(dir: &Path, id: u32, node: &NodeLayout) -> Result<(), Failure> {
+    if files_of(dir, &stem(node)).iter().all(|file| file.exists()) {
+        return Ok(());
+    }
+    issue(&Authority::open(&dir.join(CA_CERT), &dir.join(CA_KEY))?, dir, id, node)
+}
+
 fn identity_toml(node: &NodeLayout) -> String {
     format!("[tls]\ncert_file = \"{0}.crt\"\nkey_file = \"{0}.tls.key\"\n", stem(node))
 }

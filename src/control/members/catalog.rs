@@ -9,7 +9,7 @@
 //! operator's own key.
 
 use super::dealer::{deal_catalog, deal_with};
-use super::operator::{Operator, missing_key, sign_catalog};
+use super::operator::{Operator, missing_key, sign_catalog, with_signatures};
 use super::poll::{Answers, get, object, poll};
 use super::survey::{Survey, catalog_in, require_all};
 use super::{Failure, Kind, Progress};
@@ -35,6 +35,7 @@ const ANNOUNCE_WITHIN: Duration = Duration::from_millis(500);
 /// this limit a faulty node could block `ONCE` on the prefix for ever. A correct horizon is at most a minute
 /// ahead of the cluster's time.
 const HORIZON_AHEAD_MAX: Duration = Duration::from_mins(10);
+const SHARED_HORIZON_STEP_MS: u64 = 4000;
 const LINKS_WITHIN: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -107,17 +108,18 @@ impl Driver {
                 sign_catalog(operator, &mut switch)?;
                 next.set_switch_signature(switch.signature);
             }
-            sign_catalog(operator, &mut next)?;
+            with_signatures(Some(operator), || sign_catalog(operator, &mut next)).await?;
         }
         let committed = self.newer(current, &self.step("/catalog", next.encode(), &["catalog"]).await?)?;
-        let has_won = committed == next;
+        let has_won = committed.digest() == next.digest();
         Ok((committed, has_won))
     }
 
     /// Commits a signed version without a change, unless another has followed `current`. Returns the committed catalog.
     pub(super) async fn publish_signed(&self, current: &Catalog) -> Result<Catalog, Failure> {
         let mut next = Catalog { version: current.version + 1, ..current.clone() };
-        sign_catalog(self.operator.as_deref().ok_or_else(missing_key)?, &mut next)?;
+        let operator = self.operator.as_deref().ok_or_else(missing_key)?;
+        with_signatures(Some(operator), || sign_catalog(operator, &mut next)).await?;
         Ok(self.commit(current, next).await?.0)
     }
 
@@ -218,7 +220,10 @@ impl Driver {
         } else {
             (env::unix_time() + HORIZON_AHEAD_MAX).as_millis() as u64
         };
-        change.note_horizon(Stamp(horizon.min(limit)));
+        // A later horizon is safe too. If two nodes still round to different ones, they try again.
+        let step =
+            if self.operator.as_ref().is_some_and(|it| it.is_shared()) { SHARED_HORIZON_STEP_MS } else { 1 };
+        change.note_horizon(Stamp(horizon.min(limit).div_ceil(step).saturating_mul(step)));
         Ok((current.clone(), Some(finding)))
     }
 
@@ -296,7 +301,7 @@ impl Driver {
     }
 
     /// Offers a committed catalog to every node once. Those that miss it get it from their peers.
-    pub(super) async fn announce(&self, catalog: &Catalog) {
+    pub(crate) async fn announce(&self, catalog: &Catalog) {
         let body = catalog.encode();
         env::join_all(
             self.addresses.iter().map(|address| self.post(address, "/catalog/adopt", &body, ANNOUNCE_WITHIN)),

@@ -3,6 +3,7 @@
 //! endpoints, or the replica of an embedded engine.
 
 use super::edit::{Edit, Rules};
+use super::operator::with_signatures;
 use super::{Failure, Kind, Operator, PAUSE, Progress};
 use quorate_consensus::bft::EpochCertificate;
 use quorate_core::base::NodeSet;
@@ -149,8 +150,9 @@ impl<G: Group> Editor<'_, G> {
             } else if is_signed {
                 self.rules.check_quorum(&next, view.up).map_err(Pending::Refused)?;
             }
-            run.request =
-                Some((now.epoch, self.rules.request(next, self.operator).map_err(Pending::Failed)?.bytes()));
+            let request =
+                with_signatures(self.operator, || self.rules.request(next.clone(), self.operator)).await;
+            run.request = Some((now.epoch, request.map_err(Pending::Failed)?.bytes()));
         }
         let (_, request) = run.request.as_ref().expect("it was just made");
         match run.accepted.filter(|_| is_signed) {

@@ -20,7 +20,7 @@ use serde_json::Value;
 use std::time::Duration;
 
 /// How long one node may take to answer. A dead host costs this much.
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// The most addresses that one search asks.
 const ASKED_MAX: usize = 3 * NODES_MAX;
 

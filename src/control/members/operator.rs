@@ -2,6 +2,7 @@
 //! generates (deals) the threshold keys of new groups.
 
 use super::Failure;
+use futures_lite::future::BoxedLocal;
 use quorate_catalog::{Catalog, Class};
 use quorate_consensus::bft::signed_batch;
 use quorate_core::base::GroupId;
@@ -12,12 +13,24 @@ use quorate_replica::sync::env;
 use quorate_runtime::config::Resolved;
 use std::sync::Arc;
 
-/// The operator's key, or signatures that it has made in advance.
+/// The operator's key, signatures that it has made in advance, or the delegates of organisations.
 pub trait Operator: Send + Sync {
     /// Returns the public key that verifies the operator's signatures.
     fn public(&self) -> VerifyingKey;
     /// Signs a message. A failure stops the change.
     fn sign(&self, what: Signing<'_>, message: &[u8]) -> Result<HybridSignature, Failure>;
+    /// If `sign` has failed only for want of the signatures of others, the work that gets them.
+    fn collect(&self) -> Option<BoxedLocal<Result<(), Failure>>> {
+        None
+    }
+    /// Whether several nodes take the same steps at once, and must arrive at the same bytes.
+    fn is_shared(&self) -> bool {
+        false
+    }
+    /// Returns the salt for a table of users.
+    fn salt(&self) -> [u8; 32] {
+        env::random_bytes()
+    }
     /// Deals threshold keys. `None` if a recipient's key is invalid.
     fn deal(&self, recipients: Recipients) -> Option<Dealing> {
         Dealing::deal(recipients, &env::random_bytes())
@@ -120,6 +133,20 @@ pub(super) fn missing_key() -> Failure {
     Failure::usage(
         "this change needs the operator's signature, because the cluster has or had a Byzantine-tolerant class; pass --operator-key FILE",
     )
+}
+
+/// Runs `make` until the operator has all signatures that it asks for.
+pub(super) async fn with_signatures<T>(
+    operator: Option<&dyn Operator>,
+    mut make: impl FnMut() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    loop {
+        let made = make();
+        match operator.filter(|_| made.is_err()).and_then(Operator::collect) {
+            Some(collect) => collect.await?,
+            None => return made,
+        }
+    }
 }
 
 pub(super) fn sign_catalog(operator: &dyn Operator, next: &mut Catalog) -> Result<(), Failure> {

@@ -4,7 +4,8 @@
 use super::{Edit, Failure, Plan, Trust};
 use crate::backup::class::ClassBackup;
 use quorate_catalog::Catalog;
-use quorate_catalog::operation::Joiner;
+use quorate_catalog::operation::{Joiner, NewKeys};
+use quorate_catalog::organisations::Organisations;
 use quorate_consensus::ProtocolKind;
 use quorate_consensus::bft::EpochCertificate;
 use quorate_core::base::NodeId;
@@ -31,6 +32,8 @@ pub enum Request {
     /// This key replaces the operator's key in all groups. The signer must have the old key, even when the
     /// request is repeated.
     RotateOperator(Box<SigningKey>),
+    /// These organisations govern the cluster from now on. Their nodes and native clients do not change.
+    Organisations(Organisations),
     /// The class with this name gets a memory quota in bytes; 0 for none. `None` keeps its eviction policy.
     Quota(String, u64, Option<Eviction>),
     /// A class gets another number of partitions or replicas. `None` keeps the current number.
@@ -103,6 +106,10 @@ pub struct Options {
     pub accept_data_loss: bool,
     /// The request comes from healing.
     pub by_healing: bool,
+    /// The request comes from a proposal, so other nodes may have carried it out already.
+    pub by_proposal: bool,
+    /// For a rotation, the keys that the node has made already.
+    pub next_keys: Option<NewKeys>,
     /// The advice to print if the new node is not running.
     pub how_to_start: Option<String>,
 }

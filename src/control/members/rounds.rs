@@ -8,7 +8,7 @@
 use super::catalog::Driver;
 use super::editor::RESUBMIT_AFTER;
 use super::mover::Mover;
-use super::operator::sign_target;
+use super::operator::{sign_target, with_signatures};
 use super::poll::poll;
 use super::{Failure, Kind, rules};
 use quorate_catalog::{Catalog, Class, Placement};
@@ -158,10 +158,13 @@ impl<'a> Rounds<'a> {
         (catalog, digest): (&Catalog, &str),
         open: &mut SortedMap<GroupId, Open<'_>>,
     ) -> Result<bool, Failure> {
-        let groups: Vec<_> = open
-            .iter_mut()
-            .map(|(id, group)| Ok((id.0, self.sign(catalog, *id, group)?)))
-            .collect::<Result<_, Failure>>()?;
+        let mut groups = Vec::new();
+        for (id, group) in open.iter_mut() {
+            groups.push((
+                id.0,
+                with_signatures(self.driver.operator.as_deref(), || self.sign(catalog, *id, group)).await?,
+            ));
+        }
         let answers = self.ask(digest, &groups).await;
         let newer = answers.values().filter(|answer| Some(catalog.version) < answer["version"].as_u64());
         if self.driver.needed <= newer.count() {
@@ -187,8 +190,9 @@ impl<'a> Rounds<'a> {
         let operator =
             self.driver.operator.as_deref().filter(|_| is_due && group.class.is_changed_by_signature());
         let Some(operator) = operator else { return Ok(None) };
+        let signature = sign_target(operator, self.mover.config, (catalog, group.class), id)?;
         group.submitted = Some(env::now());
-        Ok(Some(to_hex(&sign_target(operator, self.mover.config, (catalog, group.class), id)?.to_bytes())))
+        Ok(Some(to_hex(&signature.to_bytes())))
     }
 
     /// The members whose report a group still waits for. Empty once it has moved.

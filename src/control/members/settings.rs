@@ -4,9 +4,11 @@
 
 use super::catalog::Driver;
 use super::nodes::ANSWER_WITHIN;
+use super::operator::with_signatures;
 use super::poll::{Answers, get, poll};
 use super::{Failure, Kind, Operator, PAUSE, Signing, with_retries};
 use quorate_catalog::change::ChangeError;
+use quorate_catalog::organisations::{Governance, Organisations};
 use quorate_catalog::quotas::QUOTA_BYTES_MAX;
 use quorate_catalog::rotations::{ROTATIONS_MAX, Rotation};
 use quorate_catalog::{CATALOG_BYTES_MAX, Catalog, Class};
@@ -30,6 +32,8 @@ pub enum Setting {
     Quota(String, u64, Option<Eviction>),
     /// New groups use this many shards.
     Shards(u8),
+    /// These organisations govern the cluster. If their delegates are another operator, a rotation to it must follow.
+    Organisations(Organisations),
     /// The first operator key names the second as its successor.
     BeginRotation(VerifyingKey, VerifyingKey),
     /// This successor comes into force.
@@ -47,6 +51,15 @@ impl Setting {
         let rotations = &catalog.sections.rotations;
         let next = match *self {
             Setting::Shards(count) => (catalog.shards(0) < count).then(|| catalog.with_shards(count)),
+            Setting::Organisations(ref organisations) => {
+                let (mut governance, all) =
+                    (catalog.sections.governance.clone(), Some(organisations.clone()));
+                match catalog.organisations().and_then(Organisations::operator) == organisations.operator() {
+                    true => governance = Governance { current: all, next: None, ..governance },
+                    false => governance.next = all,
+                }
+                (governance != catalog.sections.governance).then(|| catalog.with_governance(governance))
+            }
             Setting::Quota(_, bytes, _) if QUOTA_BYTES_MAX < bytes => {
                 let limit = show_size(QUOTA_BYTES_MAX);
                 return Err(Failure::usage(format!(
@@ -110,7 +123,8 @@ impl Setting {
     /// Commits the change, and has the nodes store it.
     pub(super) async fn commit(&self, driver: &Driver, catalog: &mut Catalog) -> Result<(), Failure> {
         for _ in 0..ATTEMPTS_MAX {
-            let Some(next) = self.apply(catalog, driver.operator.as_deref())? else {
+            let operator = driver.operator.as_deref();
+            let Some(next) = with_signatures(operator, || self.apply(catalog, operator)).await? else {
                 driver.distribute(catalog, "?durable", driver.needed).await;
                 return Ok(());
             };
@@ -128,6 +142,7 @@ impl fmt::Display for Setting {
                 write!(f, "setting the memory quota of {name} to {}", show_size(*bytes))
             }
             Setting::Shards(count) => write!(f, "taking {count} shards into use"),
+            Setting::Organisations(_) => write!(f, "listing the organisations"),
             Setting::BeginRotation(..) => write!(f, "recording the new operator key in the catalog"),
             Setting::EndRotation(_) => write!(f, "revoking the old operator key"),
         }
@@ -162,7 +177,7 @@ fn check_rotation(catalog: &Catalog, old: VerifyingKey, new: VerifyingKey) -> Re
     let complete = &catalog.sections.rotations.complete;
     let why = if old == new {
         "that is already the operator key; pass another file with --to".into()
-    } else if complete.iter().any(|earlier| earlier.old == new) {
+    } else if !new.is_joint() && complete.iter().any(|earlier| earlier.old == new) {
         format!("the key {new} was revoked by an earlier rotation; pass another file with --to")
     } else if ROTATIONS_MAX <= complete.len() {
         format!(

@@ -8,6 +8,7 @@ use super::nodes::{ANSWER_WITHIN, admins};
 use super::operator::Rotating;
 use super::planner::{self, Observed, Plan, Step};
 use super::remote::Remote;
+use super::settings::Setting;
 use super::survey::{Survey, Target};
 use super::{
     Edit, Failure, Kind, Operator, Options, Outcome, PAUSE, Progress, Request, Signer, Stopped, Trust,
@@ -17,7 +18,6 @@ use quorate_catalog::Catalog;
 use quorate_catalog::operation::{Joiner, NewKeys};
 use quorate_catalog::resize::Phase;
 use quorate_consensus::bft::EpochCertificate;
-use quorate_core::crypto::SigningKey;
 use quorate_core::wire::members::{MemberRole, Membership};
 use quorate_replica::identity::members::has_learners;
 use quorate_replica::identity::members::plan::has_joined;
@@ -119,6 +119,11 @@ impl<'a> Control<'a> {
                 }
                 planned => planned?,
             };
+            if let Request::Organisations(all) = request
+                && plan.steps.iter().any(|step| matches!(step, Step::Set(Setting::BeginRotation(..))))
+            {
+                self.check_delegates(all, &observed.catalog, &view.membership).await?;
+            }
             if options.dry_run {
                 let (View { membership, certificates, .. }, catalog) = (view, Some(observed.catalog));
                 return Ok(Outcome { plan, membership, certificates, catalog, ..Outcome::default() });
@@ -128,7 +133,11 @@ impl<'a> Control<'a> {
                 || matches!(request, Request::Trust(_));
             let operator = match request {
                 _ if plan.steps.is_empty() => None,
-                Request::RotateOperator(new) => Some(self.rotating(&remote, &observed.catalog, new)?),
+                Request::RotateOperator(new) => {
+                    let old = self.outgoing(&remote, &observed.catalog)?;
+                    Some(Arc::new(Rotating { old, new: (**new).clone() }) as Arc<dyn Operator>)
+                }
+                Request::Organisations(_) => Some(self.outgoing(&remote, &observed.catalog)?),
                 _ => is_signed.then(|| self.operator_of(&remote)).transpose()?,
             };
             if let Some(&Step::MakeKeys(id)) = plan.steps.first() {
@@ -220,21 +229,15 @@ impl<'a> Control<'a> {
         }
     }
 
-    /// Loads the current operator key, and pairs it with the `new` one for a rotation.
-    fn rotating(
-        &self,
-        remote: &Remote<'_>,
-        catalog: &Catalog,
-        new: &SigningKey,
-    ) -> Result<Arc<dyn Operator>, Failure> {
-        let old = match &catalog.sections.rotations.pending {
+    /// Loads the operator key that a rotation replaces.
+    fn outgoing(&self, remote: &Remote<'_>, catalog: &Catalog) -> Result<Arc<dyn Operator>, Failure> {
+        match &catalog.sections.rotations.pending {
             // Group 1 may have the new key already.
             Some(pending) => {
-                self.signer.load(Some(pending.old), "the key that the unfinished rotation replaces")?
+                self.signer.load(Some(pending.old), "the key that the unfinished rotation replaces")
             }
-            None => self.operator_of(remote)?,
-        };
-        Ok(Arc::new(Rotating { old, new: new.clone() }))
+            None => self.operator_of(remote),
+        }
     }
 
     /// Returns a driver that publishes the catalog versions of a change that starts from `survey`.
@@ -294,7 +297,7 @@ impl<'a> Control<'a> {
     }
 
     /// Leaves out the address of the `lost` node.
-    pub(super) fn askable(&self, addresses: impl Iterator<Item = String>) -> Vec<String> {
+    pub(crate) fn askable(&self, addresses: impl Iterator<Item = String>) -> Vec<String> {
         addresses.filter(|address| self.lost.as_ref() != Some(address)).collect()
     }
 }

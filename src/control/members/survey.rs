@@ -4,7 +4,7 @@
 use super::poll::{Answers, get, poll};
 use super::{Failure, Kind};
 use quorate_catalog::Catalog;
-use quorate_catalog::change::{Cluster, Nodes};
+use quorate_catalog::change::{Change, Cluster, Nodes, Request};
 use quorate_core::base::hex::from_hex;
 use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap};
 use quorate_core::crypto::VerifyingKey;
@@ -54,6 +54,26 @@ impl Survey {
         Survey::among(target, None, adds_byzantine, wait).await
     }
 
+    /// Begins to create or drop a class in this cluster. A new class with all nodes also gets the `witnesses`.
+    pub fn begin_change(
+        &self,
+        request: Request,
+        witnesses: NodeSet,
+        replicas: Option<u8>,
+        accepts_loss: bool,
+    ) -> Result<Change, Failure> {
+        let (named_nodes, witnesses) =
+            (request.named_nodes(), if replicas.is_none() { witnesses } else { NodeSet::default() });
+        let request =
+            request.placed(&self.catalog, &self.nodes)?.with_witness(&self.catalog, &self.nodes, witnesses);
+        let change = Change::new(request, self.cluster.clone())?.among(self.nodes.clone())?;
+        change
+            .with_named_nodes(named_nodes)
+            .accepting_loss(accepts_loss)
+            .with_replicas(replicas)
+            .map_err(Failure::usage)
+    }
+
     /// The witness of group 1, if enough nodes report one.
     pub async fn witnesses(&self, wait: Duration, access: &Access) -> NodeSet {
         if self.nodes.voters == self.cluster.nodes {
@@ -68,7 +88,7 @@ impl Survey {
     }
 
     /// [`Survey::take`] for a caller that may have verified the number of nodes, `size`.
-    pub(super) async fn among(
+    pub(crate) async fn among(
         target: &Target<'_>,
         size: Option<usize>,
         adds_byzantine: bool,
@@ -240,5 +260,7 @@ fn id_in(value: &Value) -> Option<NodeId> {
 }
 
 fn key_in(value: &Value) -> Option<VerifyingKey> {
-    VerifyingKey::parse(value.as_str()?).ok().filter(|key| key.is_valid() || key.is_post_quantum())
+    VerifyingKey::parse(value.as_str()?)
+        .ok()
+        .filter(|key| key.is_valid() || key.is_post_quantum() || key.is_joint())
 }

@@ -5,6 +5,7 @@
 //! new table, and the catalog revokes the old one.
 
 use super::catalog::Driver;
+use super::operator::missing_key;
 use super::{Failure, Kind, contended, with_retries};
 use quorate_catalog::change::ChangeError;
 use quorate_catalog::policy::{Policy, RULES_BYTES_MAX};
@@ -13,8 +14,7 @@ use quorate_core::base::hex::from_hex;
 use quorate_core::base::{NodeId, NodeSet, Stamp};
 use quorate_core::crypto::VerifyingKey;
 use quorate_front::acl_change;
-use quorate_replica::sync::env;
-use quorate_resp::acl::{DELETE_USERS, PasswordHash, Table, User, digest, encode_list};
+use quorate_resp::acl::{DELETE_USERS, PasswordHash, Table, User, decode_list, digest, encode_list};
 use quorate_runtime::config::HealingMode;
 use quorate_store::keyspace::edit_users;
 use std::fmt;
@@ -157,9 +157,20 @@ async fn next_users(
         let message = "group 1 holds users that the operator has not signed; unless another change is running, run `quorate ctl trust acl --reset`";
         return Err(Failure::new(Kind::CheckFailed, message));
     }
-    let before = if resets { encode_list(&[b""; 0]) } else { stored };
-    let now = Stamp(env::unix_time().as_millis() as u64);
-    let users = edit_users(&before, argv, now, env::random_bytes()).map_err(invalid)?;
+    let operator = driver.operator.as_deref().ok_or_else(missing_key)?;
+    // Proposals may be submitted in another order than they were made, but the table's version must rise.
+    let (salt, version) = (
+        operator.salt(),
+        operator.number().max(Table::decode(&stored).map_or(0, |it| it.version).saturating_add(1)),
+    );
+    let users = match decode_list(&stored).is_some_and(|mut fields| fields.any(|field| field == salt)) {
+        // Other nodes have carried out the same proposal already.
+        true => stored,
+        false => {
+            edit_users(&if resets { encode_list(&[b""; 0]) } else { stored }, argv, Stamp(version), salt)
+                .map_err(invalid)?
+        }
+    };
     if CATALOG_BYTES_MAX < users.len() {
         return Err(Failure::usage(format!(
             "the users take {} bytes, but with zero trust at most {CATALOG_BYTES_MAX}; delete some",

@@ -120,7 +120,7 @@ fn signed_text(directory: &Directory, path: &str, body: &[u8]) -> Vec<u8> {
 }
 
 /// Returns this node's signing key, as listed in the last membership that it knows.
-pub(super) async fn own_key(directory: &Directory) -> Option<SigningKey> {
+pub(crate) async fn own_key(directory: &Directory) -> Option<SigningKey> {
     let config = directory.config().clone();
     let (position, current) = (config.node.id, directory.membership().latest());
     let Secrets { own, next } = env::unblock(move || Secrets::read(&config).ok()).await?;

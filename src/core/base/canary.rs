@@ -365,6 +365,10 @@ canaries! {
     RegionSpeaksBeforeReplay = "region-speaks-before-replay", "hazard R22; Raft thesis 6.4";
     /// A change of nodes takes its first step before the classes are checked.
     ChangeBeforeCheck = "change-before-check", "docs/operating/members.md: a refusal changes nothing";
+    /// A proposal that has been carried out is accepted again.
+    ProposalReplayed = "proposal-replayed", "EIP-155: a signed transaction is valid once";
+    /// A proposal is accepted with one signature fewer than the threshold.
+    ProposalOneSignatureShort = "proposal-one-signature-short", "CCF: a proposal needs a majority of members";
 
     // Transactions across partitions.
     /// A read does not wait for a transaction that has run only in other partitions.

@@ -16,6 +16,7 @@
 //! A link's keys derive from the Noise handshake's secrets, the ML-KEM secret and the transcript. Lists of
 //! signing keys hold a member's fingerprint under the id `128 + position`.
 
+use super::joint;
 use super::sign::OPERATOR;
 use super::{HexError, Keyring, PublicKey, Signature, SigningKey, VerifyingKey, read_hex, write_hex};
 use crate::base::{Body, NodeId, SortedMap};
@@ -39,6 +40,7 @@ const SEED_PREFIX: &str = "+ml-dsa-65:";
 const SLOT_OFFSET: u8 = 128;
 
 /// The ML-DSA half of a hybrid signature, with the signer's public keys. It is empty in a classical cluster.
+/// For an operator of several keys, it is the rest of the joint signature instead (`joint`).
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Cosignature(Bytes);
 
@@ -67,9 +69,9 @@ pub(super) struct Cosigner {
     pub fingerprint: [u8; 32],
 }
 
-/// The fingerprints in a [`Keyring`], by member. There are none in a classical cluster.
+/// The fingerprints in a [`Keyring`]: the post-quantum ones by member, and that of an operator with several keys.
 #[derive(Clone, Default)]
-pub(super) struct Fingerprints(SortedMap<NodeId, [u8; 32]>);
+pub(super) struct Fingerprints(SortedMap<NodeId, [u8; 32]>, Option<VerifyingKey>);
 
 impl Cosignature {
     /// No cosignature.
@@ -78,6 +80,15 @@ impl Cosignature {
     /// Copies `bytes`, which must be empty or [`COSIGNATURE_BYTES`] long.
     pub fn from_bytes(bytes: &[u8]) -> Option<Cosignature> {
         [0, COSIGNATURE_BYTES].contains(&bytes.len()).then(|| Cosignature(Bytes::copy_from_slice(bytes)))
+    }
+    /// Like `from_bytes` for the operator, whose signature may be a joint one.
+    pub fn of_operator(bytes: &[u8]) -> Option<Cosignature> {
+        let is_joint = joint::rest_bytes(bytes) == Some(bytes.len());
+        if is_joint {
+            Some(Cosignature(Bytes::copy_from_slice(bytes)))
+        } else {
+            Cosignature::from_bytes(bytes)
+        }
     }
     /// Parses a concatenation of cosignatures.
     pub(crate) fn list(bytes: &[u8]) -> Option<Vec<Cosignature>> {
@@ -111,8 +122,8 @@ impl Cosignature {
 
 impl fmt::Debug for Cosignature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0.get(PUBLIC_KEYS_BYTES..) {
-            Some(signature) => write_hex(&signature[..4], f),
+        match self.0.last_chunk::<4>() {
+            Some(end) => write_hex(end, f),
             None => f.write_str("none"),
         }
     }
@@ -124,8 +135,16 @@ impl HybridSignature {
         let (classical, rest) = bytes.split_first_chunk()?;
         Some(HybridSignature {
             classical: Signature(*classical),
-            cosignature: Cosignature::from_bytes(rest)?,
+            cosignature: Cosignature::of_operator(rest)?,
         })
+    }
+    /// Reads a signature of `operator` from the front of `bytes`.
+    pub fn take(bytes: &mut &[u8], operator: VerifyingKey) -> Option<HybridSignature> {
+        let joint =
+            if operator.is_joint() { joint::rest_bytes(bytes.get(size_of::<Signature>()..)?)? } else { 0 };
+        HybridSignature::from_bytes(
+            bytes.split_off(..HybridSignature::size(operator.is_post_quantum()) + joint)?,
+        )
     }
     /// The Ed25519 signature, followed by the cosignature if there is one.
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -201,23 +220,26 @@ fn key_digest(key: &[u8]) -> [u8; 32] {
     blake3::derive_key("quorate v1 ml-dsa public key", key)
 }
 
-/// Computes the fingerprint: the first value from a hash stream that, with the marker, is not an Ed25519
-/// point. Half of all values qualify.
 pub(super) fn fingerprint(holder: Holder, classical: &[u8; 32], key_digest: &[u8; 32]) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new_derive_key("quorate v1 hybrid key fingerprint");
-    let mut sequence = hasher.update(&[holder as u8]).update(classical).update(key_digest).finalize_xof();
+    marked(hasher.update(&[holder as u8]).update(classical).update(key_digest), MARKER)
+}
+
+/// The first value from a hash stream that, with the marker, is not an Ed25519 point. Half of all values qualify.
+pub(super) fn marked(hasher: &blake3::Hasher, marker: [u8; 2]) -> [u8; 32] {
+    let mut sequence = hasher.finalize_xof();
     loop {
         let mut candidate = [0; 32];
         sequence.fill(&mut candidate);
-        candidate[30..].copy_from_slice(&MARKER);
-        if is_fingerprint(&candidate) {
+        candidate[30..].copy_from_slice(&marker);
+        if !VerifyingKey(candidate).is_point() {
             return candidate;
         }
     }
 }
 
 fn is_fingerprint(key: &[u8; 32]) -> bool {
-    key.ends_with(&MARKER) && ed25519_dalek::VerifyingKey::from_bytes(key).is_err()
+    key.ends_with(&MARKER) && !VerifyingKey(*key).is_point()
 }
 
 /// The id under which a list of signing keys holds a member's fingerprint. No node or client has such an id.
@@ -265,7 +287,8 @@ impl Fingerprints {
     /// Collects the fingerprints from a list of signing keys.
     pub fn of(listed: &[(NodeId, VerifyingKey)]) -> Fingerprints {
         let fingerprints = listed.iter().filter(|(_, key)| key.is_post_quantum());
-        Fingerprints(fingerprints.map(|(id, key)| (slot_owner(*id), key.0)).collect())
+        let joint = listed.iter().find(|(id, key)| *id == OPERATOR && key.is_joint()).map(|(_, key)| *key);
+        Fingerprints(fingerprints.map(|(id, key)| (slot_owner(*id), key.0)).collect(), joint)
     }
 }
 
@@ -282,7 +305,9 @@ impl Keyring {
         signature: &Signature,
         cosignature: &Cosignature,
     ) -> bool {
-        if !self.is_post_quantum() {
+        if let Some(listed) = self.fingerprints().1.filter(|_| node == OPERATOR) {
+            return joint::verify(listed, message, signature, cosignature.bytes());
+        } else if !self.is_post_quantum() {
             return cosignature.is_none() && self.verify(node, message, signature);
         }
         if node != OPERATOR {

@@ -126,6 +126,12 @@ impl PublicKey {
         text
     }
 }
+impl std::str::FromStr for PublicKey {
+    type Err = HexError;
+    fn from_str(text: &str) -> Result<PublicKey, HexError> {
+        PublicKey::parse(text)
+    }
+}
 impl fmt::Display for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_hex(&self.0, f)

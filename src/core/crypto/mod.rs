@@ -9,6 +9,7 @@ pub(crate) mod check;
 pub(crate) mod exchange;
 pub mod hybrid;
 pub(crate) mod identity;
+pub mod joint;
 pub(crate) mod keys;
 pub mod link_keys;
 pub(crate) mod noise;

@@ -154,6 +154,20 @@ impl VerifyingKey {
     pub fn is_valid(&self) -> bool {
         ed25519_dalek::VerifyingKey::from_bytes(&self.0).is_ok_and(|key| !key.is_weak())
     }
+    pub(super) fn is_point(&self) -> bool {
+        ed25519_dalek::VerifyingKey::from_bytes(&self.0).is_ok()
+    }
+    /// Whether the key is valid, and its owner has signed `message`.
+    pub fn verify(&self, message: &[u8], signature: &Signature) -> bool {
+        let signature = ed25519_zebra::Signature::from_bytes(&signature.0);
+        decompressed((OPERATOR, *self)).is_some_and(|(_, key)| key.verify(&signature, message).is_ok())
+    }
+}
+impl std::str::FromStr for VerifyingKey {
+    type Err = HexError;
+    fn from_str(text: &str) -> Result<VerifyingKey, HexError> {
+        VerifyingKey::parse(text)
+    }
 }
 impl fmt::Display for VerifyingKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -406,7 +406,7 @@ impl ReconfigRequest {
         let window = u64::from_le_bytes(array(&mut bytes)?);
         let checkpoint_every = u64::from_le_bytes(array(&mut bytes)?);
         let membership = Membership::take(&mut bytes)?;
-        let cosignature = Cosignature::from_bytes(bytes)?;
+        let cosignature = Cosignature::of_operator(bytes)?;
         let whole = 0 < checkpoint_every && (window == 0 || !membership.has_roles());
         whole.then_some((ReconfigRequest { cluster, window, checkpoint_every, membership }, cosignature))
     }

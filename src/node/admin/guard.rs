@@ -3,6 +3,9 @@
 
 use super::routes::table::{self, Handler, Right};
 use super::site::Site;
+use quorate_catalog::organisations::Organisations;
+use quorate_control::organisations::agent::delegate;
+use quorate_core::crypto::VerifyingKey;
 use quorate_replica::context::Context;
 use quorate_replica::sync::env;
 use quorate_runtime::config::Resolved;
@@ -25,6 +28,8 @@ pub struct Guard {
     reads_need_token: bool,
     /// The read-only token and the admin token, if they exist.
     tokens: Vec<Token>,
+    /// The read-only token alone.
+    read_only: Option<Token>,
     site: Option<Site>,
 }
 
@@ -40,8 +45,15 @@ impl Guard {
         let read_only = config.admin.read_token_file.as_deref().map(|path| files.follow(path));
         let read_only =
             read_only.and_then(|token| token.inspect_err(|error| warn(token::about_read_token(error))).ok());
-        let tokens = read_only.into_iter().chain(files.follow(&config.admin.token_file).ok()).collect();
-        Guard { tls, reads_need_token: !config.admin.open_reads, tokens, site: Some(Site::of(config)) }
+        let tokens =
+            read_only.clone().into_iter().chain(files.follow(&config.admin.token_file).ok()).collect();
+        Guard {
+            tls,
+            reads_need_token: !config.admin.open_reads,
+            tokens,
+            read_only,
+            site: Some(Site::of(config)),
+        }
     }
 
     /// The weakest token that lets this node read from other nodes, if they ask for one.
@@ -94,15 +106,50 @@ impl Guard {
             self.check_site(request, true)?;
             return Ok(table::find(request)?.handler);
         }
+        let catalog = context.probe.groups().map(|access| access.directory.latest().catalog.clone());
+        if let Some(organisations) = catalog.as_ref().and_then(|catalog| catalog.organisations()) {
+            return self.admit_among(organisations, context, request);
+        }
         self.check(request)?;
         let route = table::find(request)?;
-        if matches!(route.right, Right::Signed | Right::Peer | Right::Admin) {
+        if matches!(route.right, Right::Signed | Right::Peer | Right::Step | Right::Admin) {
             check_admin_token(context, request)?;
         }
-        if matches!(route.right, Right::Peer | Right::Admin) && is_operator.is_some() {
+        if matches!(route.right, Right::Peer | Right::Step | Right::Admin) && is_operator.is_some() {
             let why = "in a zero-trust cluster this needs the file operator.token, and the admin address that the node's configuration lists; \
                        pass --token-file, or see `quorate ctl trust token`\n";
             return Err(Response::text(403, why));
+        }
+        Ok(route.handler)
+    }
+
+    /// `admit` for a request that is not from this node's own organisation. The shared part of the admin token counts for
+    /// nothing here, because every other organisation has been sent it.
+    fn admit_among(
+        &self,
+        organisations: &Organisations,
+        context: &Context,
+        request: &Request,
+    ) -> Result<Handler, Response> {
+        let route = table::find(request)?;
+        let is_member = organisations.all.iter().any(|it| is_signed_by(it.delegate, context, request));
+        match route.right {
+            Right::Reader | Right::Signed | Right::Step if is_member => self.check_site(request, true)?,
+            Right::Anyone | Right::Reader => {
+                Guard { tokens: Vec::from_iter(self.read_only.clone()), ..self.clone() }.check(request)?
+            }
+            _ if is_member => {
+                return Err(Response::text(
+                    403,
+                    "only the organisation that runs this node may ask for this\n",
+                ));
+            }
+            _ => {
+                return Err(Response::text(
+                    401,
+                    "this needs the admin token of one of the cluster's organisations\n",
+                ));
+            }
         }
         Ok(route.handler)
     }
@@ -141,15 +188,20 @@ pub(super) fn check_admin_token(context: &Context, request: &Request) -> Result<
     }
 }
 
-/// Whether the request carries the operator's token. `None` unless zero trust is on.
+/// Whether the request carries the operator's token, or that of this node's organisation. `None` unless zero trust is on.
 pub(super) fn shows_operator_token(context: &Context, request: &Request) -> Option<bool> {
     let directory = &context.probe.groups()?.directory;
-    let (key, address) = (directory.token_key()?, directory.config().own_member().admin.as_ref());
-    Some(
-        request
-            .bearer
-            .as_ref()
-            .zip(address)
-            .is_some_and(|(bearer, address)| is_signed_for(bearer, key, address)),
-    )
+    let of_operator = directory.token_key()?;
+    let key = match directory.latest().catalog.organisations() {
+        Some(_) => delegate(context).map_or_default(|key| key.public()),
+        None => of_operator,
+    };
+    Some(is_signed_by(key, context, request))
+}
+
+/// Whether the holder of `key` has made the request's token for this node.
+fn is_signed_by(key: VerifyingKey, context: &Context, request: &Request) -> bool {
+    let address =
+        context.probe.groups().and_then(|access| access.directory.config().own_member().admin.as_ref());
+    request.bearer.as_ref().zip(address).is_some_and(|(bearer, address)| is_signed_for(bearer, key, address))
 }

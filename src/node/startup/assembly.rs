@@ -31,7 +31,7 @@ use quorate_replica::status::{Facts, PeerFacts, ProvenFault, Status};
 use quorate_runtime::config::cores::Role;
 use quorate_runtime::config::{Member, Resolved};
 use quorate_runtime::http::client::Access;
-use quorate_runtime::http::token::TokenFiles;
+use quorate_runtime::http::token::{TokenFiles, key_in};
 use quorate_runtime::io::{SystemEntropy, listener};
 use quorate_runtime::meter::MetricsBoard;
 use quorate_runtime::tls::Credentials;
@@ -265,7 +265,12 @@ impl Common<'_> {
         let guard = Guard::new(self.directory.config(), self.tls.clone(), token_files, |what| {
             self.events.emit(Event::Warning { what })
         });
-        let access = Access::of_node(self.tls.clone(), guard.read_token(), token);
+        // Other organisations know only the delegate key of this one.
+        let (delegate, directory) = (token.clone().filter(|it| key_in(it).is_some()), self.directory.clone());
+        let own = delegate.as_ref().and_then(key_in).map(|key| key.public());
+        let authority = move |address: &str| directory.latest().catalog.foreign_ca(address, own?);
+        let access = Access::of_node(self.tls.clone(), delegate.or(guard.read_token()), token);
+        let access = access.with_authorities(Arc::new(authority));
         Ok(((ServiceOptions { address, limits: HttpLimits::default() }, guard), access))
     }
 

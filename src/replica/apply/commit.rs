@@ -9,6 +9,7 @@ use super::HostedMachine;
 use super::expiry::Read;
 use super::hosted::Hosted;
 use super::shared::Shared;
+use crate::groups::answers;
 use bytes::Bytes;
 use quorate_core::base::{Instant, Origin, Stamp, level, place};
 use quorate_core::machine::{Admission, Replies};
@@ -201,8 +202,9 @@ impl<M: HostedMachine> Hosted<M> {
         self.follow_members();
 
         let is_own = entry.origin == shared.own;
-        let needs_replies = is_own || self.owes_replies(entry.origin, *is_answered);
-        let mut replies = needs_replies.then(|| self.empty_replies());
+        let is_owed = is_own || self.owes_replies(entry.origin, *is_answered);
+        let is_question = entry.body.bytes().ends_with(answers::SUFFIX);
+        let mut replies = (is_owed || is_question).then(|| self.empty_replies());
         let Some(admission) = self.attempt_entry(entry, replies.as_mut()) else { return Some(committed) };
         shared.offer_catalog(self.id, self.keyspace());
         let made = clock();
@@ -213,9 +215,12 @@ impl<M: HostedMachine> Hosted<M> {
         if has_run_commands && let Some(replies) = replies {
             shared.spent.reply_bytes += replies.spent;
             self.replies_hint = (replies.bytes.len().min(REPLIES_HINT_MAX), replies.ends.len());
+            if is_question {
+                self.note_question(entry, &replies, is_own);
+            }
             if is_own {
                 self.answer_own(shared, entry.sequence, replies, made, voters);
-            } else {
+            } else if is_owed {
                 self.answer_remote(shared, entry, replies);
             }
         }

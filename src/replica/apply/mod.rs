@@ -44,6 +44,7 @@ mod merging;
 mod pace;
 mod permits;
 mod prefetch;
+mod questions;
 mod replies;
 mod restore;
 mod schedule;

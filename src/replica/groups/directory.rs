@@ -5,6 +5,7 @@
 //! The catalog is not logged until then, so the replica also survives a restart.
 
 use super::Group;
+use super::approvals::Approvals;
 use super::compaction::Compaction;
 use super::copies::Copying;
 use super::crash_loop::Tracker;
@@ -147,6 +148,7 @@ struct Shared {
     token_file: Mutex<Option<Option<VerifyingKey>>>,
     storage: Arc<Storage>,
     compaction: Compaction,
+    approvals: Approvals,
 }
 
 impl Directory {
@@ -177,6 +179,7 @@ impl Directory {
         let flush_delay_nanos = SharedCounter::new(config.log.flush_delay.as_nanos() as u64);
         let shared = Shared {
             compaction: Compaction::new(config.cluster.shards),
+            approvals: Approvals::default(),
             shards_used: config.cluster.initial_shards.into(),
             level_at_start: SharedCounter::default(),
             explicit_settings: Mutex::new(config.explicit_settings.clone()),
@@ -206,6 +209,10 @@ impl Directory {
 
     pub fn compaction(&self) -> &Compaction {
         &self.0.compaction
+    }
+
+    pub fn approvals(&self) -> &Approvals {
+        &self.0.approvals
     }
 
     pub fn config(&self) -> &Resolved {

@@ -3,6 +3,8 @@
 //! Agents never tell each other about groups. Each checks the directory's version in every pass of its loop,
 //! and adapts its own state.
 
+pub mod answers;
+pub mod approvals;
 pub mod backup_plan;
 pub mod capacity;
 pub mod captures;

@@ -1,5 +1,6 @@
 //! The counters that the replica agent and the apply agent publish for a group.
 
+use super::answers::Answers;
 use super::captures::Captures;
 use quorate_consensus::ReplicationStatus;
 use quorate_core::base::bounds::Bounds;
@@ -102,6 +103,8 @@ pub struct StoreStatus {
     pub packets: quorate_core::wire::crdt::Packets,
     /// The backups that wait for this store.
     pub captures: Captures,
+    /// Its replies to the reads that proofs are made of.
+    pub answers: Answers,
     /// Where the store reports the users.
     pub users: Option<Users>,
 }

@@ -144,7 +144,7 @@ pub const KNOBS: &[Knob] = &[
         "cluster.policies",
         Text,
         Derived("none"),
-        "The eviction policies, named nodes and zero-trust rules that `quorate restore` took from the old cluster. Do not add or edit it later. Must be equal on all nodes.",
+        "The eviction policies, named nodes and zero-trust rules that `quorate restore` took from the old cluster, or the organisations of a founding document. Do not add or edit it later. Must be equal on all nodes.",
     ),
     knob(
         "cluster.dealings",

@@ -577,7 +577,7 @@ impl Layers {
         let Some(text) = self.text(name) else { return Ok(None) };
         let cure = "copy it from another node's configuration; `quorate init` wrote it";
         let key = VerifyingKey::parse(&text).map_err(|error| self.bad(name, error.to_string(), cure))?;
-        match key.is_valid() || key.is_post_quantum() {
+        match key.is_valid() || key.is_post_quantum() || key.is_joint() {
             true => Ok(Some(key)),
             false => Err(self.bad(name, "it is not a valid Ed25519 public key".into(), cure)),
         }

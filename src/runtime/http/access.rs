@@ -1,7 +1,8 @@
 //! [`Access`]: the TLS settings and tokens with which a node or a command calls a cluster's admin endpoints.
 
 use super::token::Token;
-use crate::tls::{Connector, Credentials};
+use crate::tls::{Connector, Credentials, TlsError};
+use std::sync::Arc;
 
 /// What a client needs to be let in by a cluster's admin endpoints. It has no `Default`, because a caller that
 /// made one up would fail in every cluster with TLS.
@@ -13,7 +14,12 @@ pub struct Access {
     read_token: Option<Token>,
     /// The token for changes.
     token: Option<Token>,
+    authorities: Option<Authorities>,
 }
+
+/// Gives the CAs, as PEM, for the admin address of another organisation's node. Only they are trusted there, so that no
+/// organisation can pose as another.
+pub type Authorities = Arc<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
 #[derive(Clone)]
 enum Tls {
@@ -25,12 +31,12 @@ enum Tls {
 impl Access {
     /// The access of a command. It allows no changes until [`Access::with_token`].
     pub fn new(tls: Option<Connector>, read_token: Option<Token>) -> Access {
-        Access { tls: tls.map(Tls::Fixed), read_token, token: None }
+        Access { tls: tls.map(Tls::Fixed), read_token, token: None, authorities: None }
     }
 
     /// The access of a node, which follows the reloads of its credentials.
     pub fn of_node(tls: Option<Credentials>, read_token: Option<Token>, token: Option<Token>) -> Access {
-        Access { tls: tls.map(Tls::Reloaded), read_token, token }
+        Access { tls: tls.map(Tls::Reloaded), read_token, token, authorities: None }
     }
 
     /// For a cluster that is known to have no TLS and open reads.
@@ -53,6 +59,18 @@ impl Access {
         Access { token: None, ..self.clone() }
     }
 
+    pub fn with_authorities(&self, authorities: Authorities) -> Access {
+        Access { authorities: Some(authorities), ..self.clone() }
+    }
+
+    /// The connector for the admin endpoint at `address`.
+    pub(super) fn connector_for(&self, address: &str) -> Result<Option<Connector>, TlsError> {
+        match self.authorities.as_ref().and_then(|find| find(address)).filter(|pem| !pem.is_empty()) {
+            Some(pem) => Connector::trusting(&pem).map(Some),
+            None => Ok(self.connector()),
+        }
+    }
+
     /// The connector for a new connection. `None` for plain HTTP.
     pub fn connector(&self) -> Option<Connector> {
         self.tls.as_ref().map(|tls| match tls {
@@ -67,7 +85,7 @@ impl Access {
     }
 
     /// The weakest token that allows a read.
-    pub(super) fn token_for_reads(&self) -> Option<&Token> {
+    pub fn token_for_reads(&self) -> Option<&Token> {
         self.read_token.as_ref().or(self.token())
     }
 }

@@ -206,7 +206,8 @@ impl<S: DeserializeOwned> ClientOf<S> {
     }
 
     fn open(&self) -> Result<Connection, ClientError> {
-        Connection::open(&self.address, self.access.connector().as_ref(), self.wait)
+        let tls = self.access.connector_for(&self.address).map_err(io::Error::other);
+        tls.and_then(|tls| Connection::open(&self.address, tls.as_ref(), self.wait))
             .map_err(|error| self.unreachable(error))
     }
 

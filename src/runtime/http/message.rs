@@ -148,7 +148,9 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     let keep_alive = if minor == 1 { !fields.close } else { fields.keep_alive && !fields.close };
     let body_bytes = fields.length.unwrap_or(0);
     let limit = match &path[..] {
-        "/catalog" | "/catalog/adopt" | "/catalog/resize" | "/catalog/users" => CATALOG_BYTES_MAX,
+        "/catalog" | "/catalog/adopt" | "/catalog/move" | "/catalog/resize" | "/catalog/users" => {
+            CATALOG_BYTES_MAX
+        }
         "/members/queued-writes" => LARGE_BODY_BYTES_MAX,
         "/catalog/restore" | "/members/eventual-writes" => ANY_BODY_BYTES_MAX,
         _ => BODY_BYTES_MAX,

@@ -50,6 +50,10 @@ impl Trust {
                 roots
             }
         };
+        self.verifier_of(roots)
+    }
+
+    fn verifier_of(&self, roots: RootCertStore) -> Result<Arc<WebPkiServerVerifier>, TlsError> {
         let builder = WebPkiServerVerifier::builder_with_provider(roots.into(), provider(self.post_quantum));
         let builder = builder.with_crls(files::effective_revocations(self.crl_file.as_deref())?.0);
         let built = builder.allow_unknown_revocation_status().build();
@@ -69,11 +73,24 @@ pub struct Connector(Arc<ClientConfig>);
 impl Connector {
     /// Creates a connector from the files that `trust` names.
     pub fn new(trust: &Trust) -> Result<Connector, TlsError> {
+        Connector::with_verifier(trust, trust.verifier()?)
+    }
+
+    /// Creates a connector that trusts only the CAs in this PEM text, and presents no certificate.
+    pub fn trusting(pem: &str) -> Result<Connector, TlsError> {
+        let (mut roots, trust, name) = (RootCertStore::empty(), Trust::default(), "`ca`".as_ref());
+        if roots.add_parsable_certificates(files::certificates_in(name, pem)?).0 == 0 {
+            return Err(files::invalid(name, "none of its certificates is valid X.509"));
+        }
+        Connector::with_verifier(&trust, trust.verifier_of(roots)?)
+    }
+
+    fn with_verifier(trust: &Trust, verifier: Arc<WebPkiServerVerifier>) -> Result<Connector, TlsError> {
         let provider = provider(trust.post_quantum);
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&versions(trust.post_quantum))
             .expect("the provider supports these versions")
-            .with_webpki_verifier(trust.verifier()?);
+            .with_webpki_verifier(verifier);
         let mut config = match &trust.identity {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {

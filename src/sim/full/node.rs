@@ -157,6 +157,7 @@ pub struct Common {
     /// Whether the nodes repair damaged files instead of refusing to start.
     repairs: bool,
     has_continuous_backup: bool,
+    has_organisations: bool,
 }
 
 impl Common {
@@ -220,6 +221,7 @@ impl Common {
             file_delay: swarm.file_delay,
             repairs: swarm.repairs,
             has_continuous_backup: swarm.has_continuous_backup,
+            has_organisations: swarm.has_organisations,
         }
     }
     /// The configuration of the node with this index.
@@ -248,6 +250,11 @@ impl Common {
 
 pub(super) fn operator_key() -> SigningKey {
     SigningKey::from_entropy([9; 32])
+}
+
+/// The delegate key of the organisation that runs the node with this index.
+pub(super) fn delegate_key(index: usize) -> SigningKey {
+    SigningKey::from_entropy([100 + index as u8; 32])
 }
 
 /// Where a node keeps its data, on its own disks.
@@ -442,7 +449,12 @@ impl Node {
         let (origin, placement) = (shards[0].origin, Placement::of_node(directory.config()));
         let mut begun = begin(&directory, origin, &placement, &|_, _| Arc::new(Silent)).into_iter();
         let (mut agents, mut peers, mut first) = (Vec::new(), Vec::new(), None);
-        let services = Services::start(&directory, shards, admin_token(), events, |_, booted, bell| {
+        let token = if common.has_organisations {
+            token::with_key(&admin_token(), &delegate_key(self.index))
+        } else {
+            admin_token()
+        };
+        let services = Services::start(&directory, shards, token, events, |_, booted, bell| {
             let around = AgentEnv {
                 doorbells: &|_| Arc::new(Silent),
                 manager_bell: Arc::new(bell),

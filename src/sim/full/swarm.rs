@@ -121,6 +121,8 @@ pub struct Swarm {
     /// Whether the nodes run the agent of the continuous backup. In any other run, its timer would only use
     /// up events.
     pub(super) has_continuous_backup: bool,
+    /// Whether each node holds the delegate key of an organisation of its own.
+    pub(super) has_organisations: bool,
     /// A new cluster is created from copies of all data directories, as after the loss of a quorum.
     pub(super) force: u64,
     /// Which messages bypass the connections. `None` if the simulation does not intercept the replicas'
@@ -504,6 +506,7 @@ impl Swarm {
             short: 0,
             has_large_values: false,
             has_continuous_backup: false,
+            has_organisations: false,
             force: 0,
             carried: None,
             unreliable_per_mille: 0,

@@ -395,6 +395,11 @@ impl World {
         self.groups.as_ref().map_or(&self.members.catalog, |groups| &groups.catalog).clone()
     }
 
+    /// Stops the batches that the nodes submit to their classes.
+    pub(super) fn dismiss_load(&mut self) {
+        self.queue.retain(|planned| !matches!(planned.0.event, Event::Load));
+    }
+
     /// Stops the simulated operators, so that nobody resumes or cancels an unfinished change. Call it while
     /// no operator runs a command.
     pub(super) fn dismiss_operators(&mut self) {

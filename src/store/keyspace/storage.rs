@@ -157,6 +157,11 @@ impl Keyspace {
         self.state.table.is_snapshot_waiting()
     }
 
+    /// Whether the group is being filled by a resize or a restore, and so lacks keys.
+    pub fn is_importing(&self) -> bool {
+        self.state.is_importing
+    }
+
     /// Whether a backup or a resize waits for reads.
     pub fn is_capture_waiting(&self) -> bool {
         let copy = self.state.local.source.as_ref().map(|source| &source.read_ahead);

@@ -85,7 +85,7 @@ impl<'a> Builder<'a> {
                 format!("node {id} makes its own keys, but does not answer; start it, or replace it");
             return Err(Failure::new(Kind::NoConnection, message));
         }
-        Ok(recorded.or(self.observed.next_keys).unwrap_or_else(|| {
+        Ok(recorded.or(self.observed.next_keys).or(self.options.next_keys).unwrap_or_else(|| {
             self.steps.push(Step::MakeKeys(id));
             NewKeys { id, old, key: old, signing_key: SigningKey::from_entropy(old.0).public() }
         }))

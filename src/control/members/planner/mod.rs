@@ -201,7 +201,7 @@ fn simulate(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure
     let (observed, options) = (builder.observed, builder.options);
     check_supported(observed.rules.protocol, request, options)?;
     let (nodes, catalog) = (&observed.membership, &observed.catalog);
-    if !matches!(request, Request::RotateOperator(_)) {
+    if !matches!(request, Request::RotateOperator(_) | Request::Organisations(_)) {
         check_not_rotating(catalog)?;
     }
     if matches!(request, Request::Class(..) | Request::Rebalance) {
@@ -224,6 +224,7 @@ fn simulate(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure
             builder.move_class(Move { faulty: options.faulty, ..stages::within(nodes, name, *change)? })?
         }
         Request::RotateOperator(key) => builder.rotate_operator(key.public())?,
+        Request::Organisations(all) => builder.set_organisations(all)?,
         Request::Quota(name, bytes, eviction) => builder.set_quota(name, *bytes, *eviction)?,
         Request::Resize { name, partitions, replicas, trusted } => {
             builder.resize(name, *partitions, *replicas, trusted)?

@@ -74,10 +74,14 @@ pub fn show(context: &Context, request: &Request) -> Response {
 
 /// `GET /charters`: the epoch certificates that this node holds. A client that knows the first membership can
 /// verify them without trusting this node.
-pub(in crate::admin) fn certificates(context: &Context) -> Response {
-    let (current, facts) = (context.membership.latest(), context.status.facts());
-    let certificates = current.certificates.iter().map(|certificate| to_hex(certificate.body().bytes()));
-    let certificates: Vec<String> = certificates.collect();
+pub(in crate::admin) async fn certificates(context: &Context) -> Response {
+    let certificates = match context.probe.groups() {
+        Some(access) => quorate_control::proofs::history::certificates(&access.directory).await,
+        None => context.membership.latest().certificates.clone(),
+    };
+    let certificates =
+        Vec::from_iter(certificates.iter().map(|certificate| to_hex(certificate.body().bytes())));
+    let facts = context.status.facts();
     Response::json(200, &json!({ "node": facts.node, "cluster": facts.cluster, "charters": certificates }))
 }
 

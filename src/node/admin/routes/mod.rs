@@ -14,6 +14,8 @@ pub(crate) mod healing;
 pub(crate) mod members;
 pub(crate) mod network_split;
 pub(super) mod node;
+pub(super) mod proofs;
+pub(super) mod proposals;
 pub(super) mod table;
 pub(crate) mod users;
 

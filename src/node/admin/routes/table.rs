@@ -2,10 +2,10 @@
 
 use super::{
     adapt, addresses, audit, backup, compaction, detection, diagnostics, flush_delay, groups, healing,
-    members, network_split, node, users,
+    members, network_split, node, proofs, proposals, users,
 };
 use crate::admin::console;
-use Right::{Admin, Anyone, Peer, Reader, Signed};
+use Right::{Admin, Anyone, Peer, Reader, Signed, Step};
 use quorate_control::backup::continuous::agent as continuous;
 use quorate_control::network_split::{former_nodes, handover, replicas};
 use quorate_replica::context::Context;
@@ -24,7 +24,10 @@ pub(in crate::admin) enum Right {
     Signed,
     /// Like `Admin`, but any member may also call the route over its peer link.
     Peer,
-    /// The admin token, or in a zero-trust cluster the operator's.
+    /// Like `Admin`, but other organisations may call the route too. It does only what the signed catalog prescribes, or
+    /// shows data that their nodes can read anyway.
+    Step,
+    /// The admin token, or in a zero-trust cluster the operator's. Among organisations, that of the node's own.
     Admin,
 }
 
@@ -70,6 +73,7 @@ const COMPACTION: Handler = call!(|c, r| compaction::answer(c, r));
 const DETECTION: Handler = call!(|c, r| detection::answer(c, r));
 const FLUSH_DELAY: Handler = call!(|c, r| flush_delay::answer(c, r));
 const GROUPS: Handler = call!(|c, r| groups::answer(c, r).await);
+const PROPOSALS: Handler = call!(|c, r| proposals::answer(c, r).await);
 const HEALING: Handler = call!(|c, r| healing::answer(c, r).await);
 
 #[rustfmt::skip]
@@ -94,7 +98,7 @@ static ROUTES: &[Route] = &[
     route(Reader, Get, "/members", call!(|c, r| members::show(c, r)), "current membership and its first slot"),
     route(Reader, Get, "/members/progress", call!(|c, _| members::progress(c).await), "the members according to this node's replica, and at the leader their progress"),
     route(Reader, Get, "/members/addresses", call!(|c, _| addresses::show(c)), "the addresses with which this node has started"),
-    route(Reader, Get, "/charters", call!(|c, _| members::certificates(c)), "epoch certificate chain"),
+    route(Reader, Get, "/charters", call!(|c, _| members::certificates(c).await), "epoch certificate chain"),
     route(Reader, Get, "/groups?group=NAME", GROUPS, "the groups, or those with one name or id"),
     route(Reader, Get, "/catalog", GROUPS, "the committed catalog of classes, encoded"),
     route(Reader, Get, "/audit?after=SEQ", call!(|c, r| audit::list(c, r).await), "the audit trail (&limit=N; &local needs no quorum)"),
@@ -123,15 +127,19 @@ static ROUTES: &[Route] = &[
     route(Admin, Post, "/groups", GROUPS, "create a class from JSON"),
     route(Admin, Delete, "/groups/NAME", GROUPS, "drop a class with its keys"),
     route(Signed, Post, "/catalog", GROUPS, "publish the next catalog, for `quorate ctl groups`"),
-    route(Admin, Post, "/catalog/prepare", GROUPS, "fence and scan a prefix, for `quorate ctl groups`"),
+    route(Step, Post, "/catalog/prepare", GROUPS, "fence and scan a prefix, for `quorate ctl groups`"),
     route(Signed, Post, "/catalog/move", GROUPS, "change the members of other groups, for `quorate ctl members`"),
-    route(Admin, Post, "/catalog/resize", GROUPS, "fence and copy groups, for `quorate ctl groups resize`"),
+    route(Step, Post, "/catalog/resize", GROUPS, "fence and copy groups, for `quorate ctl groups resize`"),
     route(Admin, Post, "/catalog/restore", GROUPS, "fill new groups from a backup, for `quorate restore-class`"),
     route(Signed, Post, "/catalog/restore/switch", GROUPS, ""),
     route(Signed, Post, "/catalog/adopt", GROUPS, "adopt a committed catalog, for `quorate ctl groups`"),
     route(Signed, Post, "/catalog/users", call!(|c, r| users::exchange(c, r).await.unwrap_or_else(|refusal| refusal)), "read the users, or store signed ones, for `quorate ctl trust`"),
-    route(Admin, Post, "/backup/survey", call!(|c, _| backup::survey(c).await), "the cluster's shape, for `quorate ctl backup`"),
-    route(Admin, Post, "/backup/capture", Handler::Capture, "stream the state of groups, for `quorate ctl backup`"),
+    route(Step, Post, "/backup/survey", call!(|c, _| backup::survey(c).await), "the cluster's shape, for `quorate ctl backup`"),
+    route(Step, Post, "/backup/capture", Handler::Capture, "stream the state of groups, for `quorate ctl backup`"),
+    route(Signed, Post, "/proposals", PROPOSALS, "carry out a proposal that enough organisations have signed"),
+    route(Step, Post, "/proofs", call!(|c, r| proofs::answer(c, r).await), "prove the reply to a read, for `quorate ctl prove`"),
+    route(Signed, Post, "/proofs/sign", call!(|c, r| proofs::answer(c, r).await), ""),
+    route(Reader, Get, "/approvals", PROPOSALS, "the proposals that this node is working on (?message=HEX: its signature of a step)"),
     route(Reader, Get, "/backup/continuous", call!(|c, _| continuous::show(c)), "the continuous backup's plan, age and gaps"),
     route(Admin, Post, "/backup/continuous/check", call!(|c, r| continuous::check(c, r).await), "try a destination, for `quorate ctl backup start`"),
     route(Admin, Post, "/backup/continuous/checkpoint", call!(|c, r| continuous::want_checkpoints(c, r)), "ship checkpoints of this node's groups now (?flush: only the last writes)"),
@@ -146,7 +154,7 @@ static ROUTES: &[Route] = &[
     route(Reader, Get, "/members/former", call!(|c, _r| former_nodes::show(c).await), ""),
     route(Signed, Post, "/members/queued-writes", call!(|c, r| handover::submit(c, r).await.unwrap_or_else(|refusal| refusal)), ""),
     route(Signed, Post, "/members/eventual-writes", call!(|c, r| replicas::receive(c, r).await.unwrap_or_else(|refusal| refusal)), ""),
-    route(Admin, Post, "/backup/barrier", call!(|c, r| backup::barrier(c, r).await), ""),
+    route(Step, Post, "/backup/barrier", call!(|c, r| backup::barrier(c, r).await), ""),
     route(Peer, Post, "/audit/witness", call!(|c, r| audit::adopt(c, r).await), ""),
     route(Peer, Post, "/healing/drained", HEALING, ""),
     route(Admin, Post, "/healing/presigned", HEALING, ""),
@@ -188,7 +196,7 @@ fn index() -> String {
         format!(
             "{call:29} {}{}\n",
             route.help,
-            if matches!(route.right, Signed | Peer | Admin) { " (bearer token)" } else { "" }
+            if matches!(route.right, Signed | Peer | Step | Admin) { " (bearer token)" } else { "" }
         )
     };
     ROUTES.iter().filter(|route| !route.help.is_empty()).map(line).collect()
@@ -206,7 +214,7 @@ mod tests {
             let (request, _) = parse(head.as_bytes()).unwrap().unwrap();
             assert!(find(&request).is_ok_and(|found| std::ptr::eq(found, route)), "{head}");
             assert_eq!(
-                matches!(route.right, Signed | Peer | Admin),
+                matches!(route.right, Signed | Peer | Step | Admin),
                 (route.method != Get) != matches!(route.usage, "/log" | "/data"),
                 "{head}"
             );

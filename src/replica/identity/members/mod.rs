@@ -223,14 +223,14 @@ pub fn write_with(
     fs::update(path, text.as_bytes(), 0o666)
 }
 
-fn read_certificates(path: &Path) -> Result<Vec<EpochCertificate>, String> {
+pub fn read_certificates(path: &Path) -> Result<Vec<EpochCertificate>, String> {
     let text = text_file::read(path, CHARTER_FILE_BYTES_MAX).map_err(|error| error.to_string())?;
     let lines = text.split_whitespace().filter(|line| !line.starts_with(CATALOG_LINE));
     let certificates: Option<Vec<_>> = lines.map(|line| EpochCertificate::decode(&from_hex(line)?)).collect();
     certificates.ok_or_else(|| "it is not an epoch certificate chain".into())
 }
 
-pub(crate) fn read_catalog(path: &Path) -> Result<Option<Catalog>, String> {
+pub fn read_catalog(path: &Path) -> Result<Option<Catalog>, String> {
     if !fs::exists(path) {
         return Ok(None);
     }

@@ -7,6 +7,7 @@ mod cache;
 mod disks;
 pub mod eventual;
 pub mod operations;
+pub mod organisations;
 #[cfg(test)]
 mod outages;
 pub mod reads;

@@ -1,13 +1,14 @@
 //! The plans that change a quota, the policy, the operator key or a native client.
 
 use super::Builder;
-use crate::members::settings::{Setting, active_class};
+use crate::members::settings::{Setting, active_class, check_not_rotating};
 use crate::members::stages::{self, Moves};
 use crate::members::{Edit, Failure, Kind, Step, Trust};
 use quorate_catalog::ClassState;
 use quorate_catalog::clients::client_id;
 use quorate_catalog::moves::Move;
-use quorate_core::base::{GROUP_ONE, NodeId};
+use quorate_catalog::organisations::Organisations;
+use quorate_core::base::{GROUP_ONE, NodeId, level};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::machine::quota::Eviction;
@@ -30,6 +31,30 @@ impl Builder<'_> {
         Ok(())
     }
 
+    pub fn set_organisations(&mut self, all: &Organisations) -> Result<(), Failure> {
+        self.check_catalog("a change of organisations")?;
+        let key =
+            all.operator().ok_or_else(|| Failure::usage("the organisations' delegate keys are invalid"))?;
+        let why = if self.has_learners() {
+            "its default class tolerates only crashes, so one node could stop or falsify it; restore a backup into a PBFT cluster"
+        } else if self.catalog.policy().is_none() {
+            "zero trust is off; run `quorate ctl trust enable` first"
+        } else if self.observed.level < level::V6 {
+            "it needs feature level 6; upgrade all nodes"
+        } else {
+            if self.catalog.sections.rotations.pending.as_ref().is_some_and(|it| it.new != key) {
+                check_not_rotating(&self.catalog)?;
+            }
+            self.set(Setting::Organisations(all.clone()))?;
+            return if self.catalog.sections.governance.next.is_some() {
+                self.rotate_operator(key)
+            } else {
+                Ok(())
+            };
+        };
+        Err(Failure::usage(format!("organisations cannot govern this cluster: {why}")))
+    }
+
     /// Plans the replacement of the operator key. The old key stays in force for the catalog until every
     /// group has the new one, so it signs all steps but the last.
     pub fn rotate_operator(&mut self, new: VerifyingKey) -> Result<(), Failure> {
@@ -37,6 +62,7 @@ impl Builder<'_> {
         if !self.has_learners()
             && self.observed.has_one_group()
             && catalog.sections.rotations == Default::default()
+            && self.catalog.sections.governance.next.is_none()
         {
             return self.edit(Edit::Operator(new), self.options.faulty);
         }
@@ -78,7 +104,11 @@ impl Builder<'_> {
             self.move_classes(Moves { request: Some(request), ..Moves::default() })?;
         }
         let unchanged = "this would change nothing; `quorate ctl members` lists the native clients, and `quorate ctl members charter` exports the epoch certificate chain";
-        if self.steps.is_empty() { Err(Failure::usage(unchanged)) } else { Ok(()) }
+        if self.steps.is_empty() && !self.options.by_proposal {
+            Err(Failure::usage(unchanged))
+        } else {
+            Ok(())
+        }
     }
 
     pub fn trust(&mut self, change: Trust) -> Result<(), Failure> {

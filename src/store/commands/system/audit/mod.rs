@@ -92,6 +92,18 @@ impl Request<'_> {
     }
 }
 
+/// Encodes a [`Request::List`] whose batch ends with `tail`, which the store ignores.
+pub fn list_with(after: u64, limit: u64, tail: &[u8]) -> Vec<u8> {
+    let mut batch = Vec::new();
+    write_frame(
+        &mut batch,
+        commands::LIST,
+        0,
+        [&limit.to_le_bytes(), &after.to_le_bytes(), tail].into_iter(),
+    );
+    batch
+}
+
 /// The content of a reply to a [`Request`], or its error.
 pub fn payload(reply: &[u8]) -> Result<&[u8], String> {
     read::bulk(reply).ok_or_else(|| String::from_utf8_lossy(reply).trim().trim_start_matches('-').to_string())
