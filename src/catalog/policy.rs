@@ -38,7 +38,7 @@ pub struct Policy {
 pub struct Writers {
     /// The group is new, and takes no writes until it has the rules.
     pub is_closed: bool,
-    /// The nodes that the operator trusts to copy the keys in the current resize.
+    /// The nodes that may copy the keys in the current resize.
     pub copiers: NodeSet,
     /// The encoded ACL rules of each client that may not write everything.
     pub rules: SortedMap<NodeId, Vec<u8>>,

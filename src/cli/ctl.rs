@@ -201,18 +201,16 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
     let token_file = args.connect.token_file.as_ref();
     let change = args.change(nodes.governed.as_ref())?;
     if change.is_some() || args.proposal.propose.is_some() {
-        return govern::propose(
-            &args.proposal,
-            (change, nodes.governed.is_some()),
-            (target, token(token_file)?),
-            output,
-        );
+        let asked = (change, nodes.governed.is_some());
+        return govern::propose(&args.proposal, asked, (target, token(token_file)?), output);
     }
     match &args.what {
         Ask::Organisations { what } => govern::run(what.as_ref(), target, token(token_file)?, output),
         Ask::Prove(what) => crate::proof::prove(what, target, &nodes.authorize(token_file)?, output),
         Ask::Submit(what) => govern::submit(what, target, token(token_file)?, output),
-        Ask::Keys { what } if nodes.governed.is_some() => members::change_own_keys(what, target, output),
+        Ask::Keys { what } if nodes.governed.is_some() => {
+            members::change_own_keys(what, addresses, (config, config_file), access, output)
+        }
         Ask::Evidence(what) => evidence::run(what, addresses, config, nodes.group.as_ref(), access, output),
         Ask::Profile(what) => {
             crate::diagnostics::profile(what, addresses, &nodes.authorize(token_file)?, output)

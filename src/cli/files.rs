@@ -42,6 +42,8 @@ pub struct NodeLayout {
 }
 
 pub(crate) const OPERATOR_TOKEN: &str = "operator.token";
+/// The key with which an organisation signs proposals.
+pub(crate) const ORGANISATION_KEY: &str = "organisation.key";
 pub(crate) const READ_TOKEN: &str = "read.token";
 
 /// Where the operator of a zero-trust cluster keeps its token.

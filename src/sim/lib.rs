@@ -46,7 +46,7 @@ pub mod world;
 
 pub use adversary::Adversary;
 pub use coverage::{Coverage, Reached};
-pub use full::directed::{absences, eventual, operations, reads, regions, restores};
+pub use full::directed::{absences, eventual, operations, organisations, reads, regions, restores};
 pub use options::{Fault, Faults, Options, ProtocolName, SimLevel};
 pub use script::Script;
 pub use seeded::{run, run_traced};

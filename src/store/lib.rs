@@ -24,6 +24,7 @@ pub use commands::indexes::containment::is_panic_contained;
 pub use commands::indexes::saved::{IndexId, IndexImage, SavedIndex};
 pub use commands::indexes::scatter;
 pub use commands::resize::backup::{BackupSource, Contents, RestoreOrder};
+pub use commands::resize::digests::PieceDigest;
 pub use commands::resize::source::CopyStep;
 pub use commands::resize::target::probe as import_probe;
 pub use commands::search::{BatchKind, Prepared};

@@ -186,6 +186,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::FormerReplicaDeleted, directed!(absences::removals)),
     (Canary::BackupOfOneReplica, directed!(operations::backups_during_a_split)),
     (Canary::ChangeBeforeCheck, directed!(operations::unfit_removals)),
+    (Canary::ResizeUnverified, directed!(operations::zero_trust)),
     (Canary::ProposalReplayed, directed!(organisations::unapproved_changes)),
     (Canary::ProposalOneSignatureShort, directed!(organisations::unapproved_changes)),
     (Canary::BackupWithoutBarrier, directed!(operations::backups_during_transfers)),

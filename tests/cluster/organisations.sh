@@ -39,6 +39,9 @@ fails 7 'but 3 must' acme submit edited
 acme submit class.toml copy.toml
 fails 7 'cannot be used again' acme submit class.toml copy.toml
 until redis-cli -p 6379 -a "$(cat acme/client.password)" SET acme:x:1 kept | grep OK; do sleep .2; done
+acme groups resize --name x --partitions 3 --propose resize.toml
+sign resize.toml acme bolt core
+acme submit resize.toml
 acme trust acl --propose user.toml SETUSER reader on '>a-long-password' '~*' +get
 grep -q a-long-password user.toml && exit 1
 sign user.toml bolt core dyno
@@ -80,5 +83,8 @@ edit price.proof 'it["certificates"].pop()' 'lead to epoch'
 edit trail.proof 'it["entries"][1]["text"] += "!"' 'does not match its hash'
 edit trail.proof 'it["entries"].pop()' 'does not have all'
 edit trail.proof 'del it["entries"][0]' 'does not have all'
+lie=$(python3 -c 'import json; it = json.load(open("price.proof"))["statement"]; it["question"]["read"][1] = "acme:cost"; print(json.dumps(it))')
+curl -sk -H "Authorization: Bearer $(acme trust token | sed -n 's/^b:7201 //p')" --data-binary "$lie" https://b:7201/proofs/sign | grep 'has not answered that question'
+fails 4 'admin token' quorate ctl prove --to expelled.json --config dyno/node-4.toml --endpoints a:7201 GET acme:price
 quorate org found --threshold 3 --to other.toml acme/acme.org bolt/bolt.org core/core.org dyno/dyno.org
 fails 7 'is from cluster' quorate verify price.proof --founding other.toml

@@ -186,7 +186,7 @@ fn a_running_cluster_stops_trusting_its_nodes_and_stays_operable() {
     cluster.ctl_ok("trust acl SETUSER app <old >new");
     cluster.ctl_ok("trust client --id 64 -- ~rules:* ~late:own +@all -del");
     cluster.ctl_ok("groups create --name late --protocol honeybadger --prefix late:");
-    assert!(cluster.ctl("groups resize --name rules --partitions 2").2.contains("--trust-nodes"));
+    cluster.ctl_ok("groups resize --name rules --partitions 3");
     cluster.ctl_ok("groups resize --name rules --partitions 2 --trust-nodes 2");
     let outside = cluster.start_client(64);
     let mut client = outside.client();

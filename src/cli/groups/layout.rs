@@ -23,9 +23,9 @@ pub(crate) struct ResizeArgs {
     /// Keep each partition on this many nodes, or on `all` [default: as it is]
     #[arg(long, value_name = "R", value_parser = replicas)]
     pub(super) replicas: Option<u8>,
-    /// With zero trust: the nodes that may copy the keys of a Byzantine-tolerant class, comma-separated
+    /// With zero trust: let only these nodes copy the keys, to exclude one that disturbs the resize; comma-separated [default: all]
     #[arg(long, value_name = "IDS", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
-    trust_nodes: Vec<u32>,
+    pub(super) trust_nodes: Vec<u32>,
     #[command(flatten)]
     pub(super) how: HowArgs,
 }

@@ -222,6 +222,7 @@ impl GroupsAsk {
                 name: args.name.clone(),
                 partitions: args.partitions,
                 replicas: args.replicas,
+                copiers: args.trust_nodes.clone(),
             },
             GroupsAsk::Rebalance(_) => Change::Rebalance {},
         }))

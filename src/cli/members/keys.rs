@@ -2,7 +2,6 @@
 
 use super::{HowArgs, Session, located, member_id, report};
 use crate::exit::{Exit, Failure};
-use crate::groups::Target;
 use crate::healing;
 use crate::operator_key::read_key;
 use crate::output::Output;
@@ -80,7 +79,13 @@ pub fn change_keys(
 }
 
 /// `change_keys` in a cluster of organisations, each of which rotates the keys of its own nodes alone.
-pub(crate) fn change_own_keys(ask: &KeysAsk, target: &Target<'_>, output: Output) -> Result<(), Failure> {
+pub(crate) fn change_own_keys(
+    ask: &KeysAsk,
+    nodes: &[String],
+    (config, file): (Option<&Resolved>, Option<&Path>),
+    access: &Access,
+    output: Output,
+) -> Result<(), Failure> {
     let KeysAsk::Rotate(args @ RotateArgs { id: Some(id), how, .. }) = ask else {
         return Err(Failure::usage(
             "organisations govern this cluster; rotate your own node with --id, or propose new keys with `quorate ctl organisations change`",
@@ -89,10 +94,10 @@ pub(crate) fn change_own_keys(ask: &KeysAsk, target: &Target<'_>, output: Output
     if how.dry_run {
         return Err(Failure::usage("--dry-run is not available in a cluster of organisations; leave it out"));
     }
-    let (config, file) = located(target.config, target.config_file)?;
-    let session = Session::new(target.addresses, (config, file), how, target.access, output)?;
+    let (config, file) = located(config, file)?;
+    let session = Session::new(nodes, (config, file), how, access, output)?;
     let key = read_key(
-        &how.operator_key.clone().unwrap_or_else(|| file.with_file_name(crate::organisations::KEY_FILE)),
+        &how.operator_key.clone().unwrap_or_else(|| file.with_file_name(crate::files::ORGANISATION_KEY)),
     )?;
     let proposal = block_on(session.control.propose_rotation(*id, &key))?;
     let membership = block_on(session.control.submit_proposal(&proposal))?;

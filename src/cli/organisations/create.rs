@@ -1,8 +1,7 @@
 //! `quorate org create`: makes the secrets of one organisation, and the public file that lists their public halves.
 
-use super::KEY_FILE;
 use crate::exit::{Exit, Failure};
-use crate::files::{NodeLayout, READ_TOKEN, make_dir, sync_dir, write_new};
+use crate::files::{NodeLayout, ORGANISATION_KEY, READ_TOKEN, make_dir, sync_dir, write_new};
 use crate::init::{InitArgs, hosts};
 use crate::members::client_key;
 use crate::operator_key::read_key;
@@ -92,7 +91,7 @@ pub(super) fn run(args: &CreateArgs, output: Output) -> Result<(), Failure> {
         )));
     }
     make_dir(dir)?;
-    let key_file = args.key.clone().unwrap_or_else(|| dir.join(KEY_FILE));
+    let key_file = args.key.clone().unwrap_or_else(|| dir.join(ORGANISATION_KEY));
     if args.key.is_none() {
         write_missing(&key_file, &SigningKey::from_entropy(random_bytes()).to_hex())?;
     }

@@ -19,7 +19,7 @@ use quorate_control::organisations::profile::{Node, Profile};
 use quorate_core::wire::members::{Member, MemberId};
 use quorate_replica::identity::members::{beginning_of, read_catalog};
 use quorate_replica::sync::env::block_on;
-use quorate_runtime::config::{self, Layers, ProtocolKind, Resolved, units};
+use quorate_runtime::config::{self, Layers, Resolved, units};
 use quorate_runtime::http::client::Access;
 use quorate_runtime::http::token::{Token, key_in};
 use quorate_runtime::io::wait;
@@ -80,7 +80,7 @@ pub(super) fn run(args: &JoinArgs, output: Output) -> Result<(), Failure> {
     let bundles = nodes.iter().map(bundle::of_node).collect::<Result<Vec<_>, _>>()?;
     let steps = nodes.iter().zip(&bundles).map(|(node, bundle)| {
         format!(
-            "Start it here with `quorate start --config {}`, or install it on its host:\n{}",
+            "Start the node here with `quorate start --config {}`, or install it on its host:\n{}",
             bundle::quoted(&node.config),
             bundle::command(node, bundle)
         )
@@ -90,7 +90,7 @@ pub(super) fn run(args: &JoinArgs, output: Output) -> Result<(), Failure> {
     output.print(
         || {
             format!(
-                "{} has {} new nodes in cluster {cluster}.\n{}",
+                "{} is in cluster {cluster}. Its new nodes: {}.\n{}",
                 profile.name,
                 nodes.len(),
                 String::from_iter(steps)
@@ -178,7 +178,7 @@ impl Joining<'_> {
             command: "org join",
             cluster: self.founding.cluster(),
             level: self.founding.level,
-            protocol: ProtocolKind::named("pbft").expect("it is built in"),
+            protocol: self.founding.protocol().expect("it was checked"),
             faulty: Some(first.faulty.into()),
             security: Security { tls: true, post_quantum: false },
             has_read_token: true,

@@ -20,8 +20,6 @@ use quorate_runtime::config::{text_file, units};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-/// The key with which an organisation signs proposals.
-pub(crate) const KEY_FILE: &str = "organisation.key";
 /// Above the founding document of the largest cluster.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 

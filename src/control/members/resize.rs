@@ -13,9 +13,9 @@ use quorate_catalog::Catalog;
 use quorate_catalog::change::ChangeError;
 use quorate_catalog::resize::{Phase, Resize, Size};
 use quorate_core::base::canary::{self, Canary};
-use quorate_core::base::{GroupId, NodeId, SortedMap};
+use quorate_core::base::{GroupId, NodeId, NodeSet, SortedMap, level};
 use quorate_core::wire::members::Membership;
-use quorate_replica::groups::copies::{Copying, Report};
+use quorate_replica::groups::copies::{Copying, Report, StreamDigest};
 use quorate_replica::sync::env;
 use std::time::Duration;
 
@@ -172,7 +172,8 @@ impl Resizer<'_> {
             _ if canary::on(Canary::ResizeWithoutFreeze) => Ok(Phase::Switched),
             _ => {
                 self.fence(resize.from.start).await.map_err(|why| why.message)?;
-                self.await_copies(resize, |copy| copy.is_done).await.map(|()| Phase::Switched)
+                self.await_copies(resize, |copy| copy.is_done).await?;
+                self.compare_digests(resize).await.map(|()| Phase::Switched)
             }
         }
     }
@@ -185,16 +186,88 @@ impl Resizer<'_> {
     }
 
     /// The reports of all nodes, or of those that answered last, in the order of `answering`.
-    pub(super) async fn ask(&mut self, asks_all: bool) -> Vec<Report> {
+    async fn ask_whole(&mut self, asks_all: bool) -> Vec<Report> {
         let addresses = if asks_all { self.driver.addresses.clone() } else { self.answering.clone() };
         let reports = env::join_all(addresses.iter().map(|address| self.post(address, String::new()))).await;
-        let (answering, mut reports): (Vec<String>, Vec<Report>) =
+        let (answering, reports) =
             addresses.into_iter().zip(reports).filter_map(|(address, it)| Some((address, it?))).unzip();
-        for (_, report) in answering.iter().zip(&mut reports).filter(|(address, _)| !self.may_copy(address)) {
-            report.copies.clear();
-        }
         self.answering = answering;
         reports
+    }
+
+    /// Like `ask_whole`, with only the copies that nodes send and may send.
+    pub(super) async fn ask(&mut self, asks_all: bool) -> Vec<Report> {
+        let mut reports = self.ask_whole(asks_all).await;
+        for (address, report) in self.answering.iter().zip(&mut reports) {
+            report.copies.retain(|copy| !copy.is_check && self.may_copy(address));
+        }
+        reports
+    }
+
+    /// Whether all replicas compute the copy, so that the node that sends it is not trusted.
+    fn is_checked(&self) -> bool {
+        level::V6 <= self.level
+            && self.catalog.resizing().is_some_and(|class| self.catalog.is_guarded(class.first_group))
+    }
+
+    /// The node at an admin address, which it could misstate in its report.
+    fn node_at(&self, address: &str) -> Option<NodeId> {
+        self.nodes.members.iter().find(|it| it.admin == address).map(|it| it.id)
+    }
+
+    /// Waits until, for each old group and each new one that shares keys with it, more than f replicas of the new
+    /// group have received the pieces that more than f replicas of the old group have computed.
+    async fn compare_digests(&mut self, resize: &Resize) -> Result<(), String> {
+        if !self.is_checked() || canary::on(Canary::ResizeUnverified) {
+            return Ok(());
+        }
+        let (old, new) = self
+            .catalog
+            .whole_of(resize.from.start)
+            .zip(self.catalog.whole_of(resize.to.start))
+            .expect("the resize is valid");
+        let targets = |from: GroupId| {
+            new.group_of_slot(*old.slots(from).start()).0..=new.group_of_slot(*old.slots(from).end()).0
+        };
+        let mut open =
+            Vec::from_iter(old.groups().flat_map(|from| targets(from).map(move |to| (from.0, to))));
+        let began = env::now();
+        loop {
+            let reports = self.ask_whole(false).await;
+            let is_vouched = |group: u32, says: &dyn Fn(&Report) -> bool| {
+                let members = self.catalog.members_of(
+                    self.catalog.class_of(GroupId(group)).expect("the resize is valid"),
+                    self.nodes,
+                );
+                let nodes = self
+                    .answering
+                    .iter()
+                    .zip(&reports)
+                    .filter(|(_, report)| says(report))
+                    .filter_map(|(address, _)| self.node_at(address));
+                usize::from(members.faulty) < NodeSet::from_iter(nodes).and(members.voters()).len()
+            };
+            let is_agreed = |stream: &StreamDigest| {
+                is_vouched(stream.to, &|it| it.imported.contains(stream))
+                    && is_vouched(stream.from, &|it| {
+                        it.copies.iter().any(|copy| copy.digests.contains(stream))
+                    })
+            };
+            let streams =
+                || reports.iter().flat_map(|it| it.imported.iter().take(resize.from.len() + resize.to.len()));
+            open.retain(|pair| {
+                !streams().any(|stream| (stream.from, stream.to) == *pair && is_agreed(stream))
+            });
+            match open.first() {
+                None => return Ok(()),
+                Some((from, to)) if DRAIN_WITHIN < env::since(began) => {
+                    return Err(format!(
+                        "too few replicas confirm that group {to} has received the keys of group {from}; a node is faulty or has restarted"
+                    ));
+                }
+                Some(_) => env::sleep(PAUSED_POLL).await,
+            }
+        }
     }
 
     /// Whether the node at `address` may copy the class under the zero-trust policy. The node is identified
@@ -203,7 +276,7 @@ impl Resizer<'_> {
         let is_guarded =
             self.catalog.resizing().is_some_and(|class| self.catalog.is_guarded(class.first_group));
         self.catalog.policy().filter(|_| is_guarded).is_none_or(|policy| {
-            self.nodes.members.iter().any(|it| it.admin == address && policy.writers.copiers.contains(it.id))
+            self.node_at(address).is_some_and(|node| policy.writers.copiers.contains(node))
         })
     }
 
@@ -237,13 +310,24 @@ impl Resizer<'_> {
                 .ok_or(format!("no member of group {id} answers"))?;
             orders[at].push(id.to_string());
         }
-        env::join_all(
-            self.answering
-                .iter()
-                .zip(orders)
-                .map(|(address, ids)| self.post(address, format!("?copy={}", ids.join(",")))),
-        )
-        .await;
+        let query = |(address, ids): (&String, &Vec<String>)| {
+            let leader = self.node_at(address).filter(|_| self.is_checked());
+            format!("?copy={}{}", ids.join(","), leader.map_or_default(|node| format!("&by={node}")))
+        };
+        let orders = Vec::from_iter(
+            self.answering.iter().zip(&orders).filter(|(_, ids)| !ids.is_empty()).map(|it| (it.0, query(it))),
+        );
+        // The other replicas must wait for a copy's first marker before its node sends that.
+        for (leader, query) in orders.iter().filter(|_| self.is_checked()) {
+            env::join_all(
+                self.answering
+                    .iter()
+                    .filter(|it| it != leader)
+                    .map(|address| self.post(address, query.clone())),
+            )
+            .await;
+        }
+        env::join_all(orders.iter().map(|(address, query)| self.post(address, query.clone()))).await;
         Ok(())
     }
 

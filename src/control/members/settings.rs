@@ -51,15 +51,7 @@ impl Setting {
         let rotations = &catalog.sections.rotations;
         let next = match *self {
             Setting::Shards(count) => (catalog.shards(0) < count).then(|| catalog.with_shards(count)),
-            Setting::Organisations(ref organisations) => {
-                let (mut governance, all) =
-                    (catalog.sections.governance.clone(), Some(organisations.clone()));
-                match catalog.organisations().and_then(Organisations::operator) == organisations.operator() {
-                    true => governance = Governance { current: all, next: None, ..governance },
-                    false => governance.next = all,
-                }
-                (governance != catalog.sections.governance).then(|| catalog.with_governance(governance))
-            }
+            Setting::Organisations(ref organisations) => with_organisations(catalog, organisations),
             Setting::Quota(_, bytes, _) if QUOTA_BYTES_MAX < bytes => {
                 let limit = show_size(QUOTA_BYTES_MAX);
                 return Err(Failure::usage(format!(
@@ -164,6 +156,15 @@ pub fn check_not_rotating(catalog: &Catalog) -> Result<(), Failure> {
          `quorate ctl keys rotate-operator` with the same files"
     );
     Err(Failure::new(Kind::ServerError, message))
+}
+
+fn with_organisations(catalog: &Catalog, organisations: &Organisations) -> Option<Catalog> {
+    let (mut governance, all) = (catalog.sections.governance.clone(), Some(organisations.clone()));
+    match catalog.organisations().and_then(Organisations::operator) == organisations.operator() {
+        true => governance = Governance { current: all, next: None, ..governance },
+        false => governance.next = all,
+    }
+    (governance != catalog.sections.governance).then(|| catalog.with_governance(governance))
 }
 
 fn check_rotation(catalog: &Catalog, old: VerifyingKey, new: VerifyingKey) -> Result<(), Failure> {

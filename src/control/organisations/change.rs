@@ -1,16 +1,17 @@
 //! [`Change`]: what a proposal asks for. Its fields are a file format, and organisations sign them.
 
 use super::profile::{Keys, Profile, as_text};
+use crate::members::nodes::admins;
 use crate::members::{ClassChange, Failure, Request, Trust};
-use quorate_catalog::Definition;
 use quorate_catalog::change::{self, check_prefix};
 use quorate_catalog::organisations::needs_dealer;
+use quorate_catalog::{Catalog, Definition};
 use quorate_consensus::ProtocolKind;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_core::crypto::PublicKey;
 use quorate_core::limits::{NODES_MAX, is_client};
 use quorate_core::machine::quota::Eviction;
-use quorate_core::wire::members::{MemberId, MemberRole};
+use quorate_core::wire::members::{MemberId, MemberRole, Membership};
 use quorate_runtime::config::HealingMode;
 use quorate_runtime::config::units::show_size;
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,7 @@ pub enum Change {
         name: String,
         partitions: Option<u32>,
         replicas: Option<u8>,
+        copiers: Vec<u32>,
     },
     /// With both nodes, one replaces the other.
     ClassMembers {
@@ -113,6 +115,10 @@ fn protocol(class: &str, name: &str) -> Result<ProtocolKind, Failure> {
     }
 }
 
+fn bytes(words: &[String]) -> Vec<&[u8]> {
+    words.iter().map(String::as_bytes).collect()
+}
+
 fn positions(ids: &[u8]) -> Result<NodeSet, Failure> {
     match ids.iter().find(|id| !(1..=NODES_MAX).contains(&usize::from(**id))) {
         Some(id) => Err(Failure::usage(format!("there is no node {id}; positions are 1 to {NODES_MAX}"))),
@@ -121,9 +127,22 @@ fn positions(ids: &[u8]) -> Result<NodeSet, Failure> {
 }
 
 impl Change {
+    /// The admin address of a node that the change takes away. It is not asked, so that it cannot hold anything up.
+    pub(super) fn leaver(&self, members: &Membership, catalog: &Catalog) -> Option<String> {
+        let Change::Organisations { expel, admit, .. } = self else { return None };
+        admins(members).find(|address| {
+            let is_dropped = |profile: &Profile| profile.nodes.iter().all(|node| node.admin != *address);
+            catalog.organisations().and_then(|all| all.at(address)).is_none_or(|owner| {
+                admit
+                    .iter()
+                    .find(|profile| profile.name == owner.name)
+                    .map_or(expel.contains(&owner.name), is_dropped)
+            })
+        })
+    }
+
     /// Also checks all that does not depend on the cluster's state.
     pub(super) fn work(&self) -> Result<Work, Failure> {
-        let bytes = |words: &[String]| Vec::from_iter(words.iter().map(|word| word.clone().into_bytes()));
         let unknown = |what: &str, name: &str| Failure::usage(format!("{name:?} is not {what}"));
         Ok(Work::Members(match self.clone() {
             Change::Organisations { admit, .. } => {
@@ -158,9 +177,12 @@ impl Change {
                 };
                 Request::Quota(name, maxmemory, policy.map(named).transpose()?)
             }
-            Change::Resize { name, partitions, replicas } => {
-                Request::Resize { name, partitions, replicas, trusted: Vec::new() }
-            }
+            Change::Resize { name, partitions, replicas, copiers } => Request::Resize {
+                name,
+                partitions,
+                replicas,
+                trusted: copiers.into_iter().map(node_id).collect::<Result<_, _>>()?,
+            },
             Change::ClassMembers { name, remove, add, .. } => Request::Class(
                 name,
                 match (remove.map(node_id).transpose()?, add.map(node_id).transpose()?) {
@@ -176,15 +198,10 @@ impl Change {
             Change::ClientRules { client, .. } if !is_client(NodeId(client)) || 127 < client => {
                 return Err(unknown("the id of a native client", &client.to_string()));
             }
-            Change::ClientRules { client, rules } => Request::Trust(Trust::rules(
-                NodeId(client),
-                &Vec::from_iter(bytes(&rules).iter().map(Vec::as_slice)),
-            )?),
-            Change::Users { reset, words } => Request::Trust(Trust::users(
-                &Vec::from_iter(bytes(&words).iter().map(Vec::as_slice)),
-                None,
-                reset,
-            )?),
+            Change::ClientRules { client, rules } => {
+                Request::Trust(Trust::rules(NodeId(client), &bytes(&rules))?)
+            }
+            Change::Users { reset, words } => Request::Trust(Trust::users(&bytes(&words), None, reset)?),
             Change::Healing { mode } => Request::Trust(Trust::Healing(
                 HealingMode::named(&mode).ok_or_else(|| unknown("a healing mode", &mode))?,
             )),
@@ -239,8 +256,9 @@ impl Change {
             Change::SetQuota { name, maxmemory, policy } => one(format!("Set the memory quota of the class {name:?} to {}.", quota(*maxmemory)))
                 .chain(policy.as_ref().map(|policy| format!("When it is full, follow the eviction policy {policy:?}.")))
                 .collect(),
-            Change::Resize { name, partitions, replicas } => one(format!("Resize the class {name:?}."))
+            Change::Resize { name, partitions, replicas, copiers } => one(format!("Resize the class {name:?}."))
                 .chain(partitions.map(|count| format!("Give it {count} partitions.")))
+.chain((!copiers.is_empty()).then(|| format!("Let only the nodes {copiers:?} copy its keys.")))
                 .chain(copies(replicas))
                 .collect(),
             Change::ClassMembers { name, remove, add, f, accept_data_loss } => some(remove.map(|id| format!("Remove node {id} from the class {name:?}.")))

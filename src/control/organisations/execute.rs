@@ -2,7 +2,7 @@
 
 use super::approver::Approver;
 use super::change::{Work, node_id};
-use super::profile::{Keys, Profile};
+use super::profile::Keys;
 use super::roster::{Roster, first_rules};
 use super::{Change, Proposal};
 use crate::members::nodes::admins;
@@ -15,7 +15,7 @@ use quorate_catalog::change::{self, ChangeError};
 use quorate_catalog::operation::{NewKeys, NodeChange};
 use quorate_catalog::organisations::{Governance, Organisations, Progress};
 use quorate_core::crypto::{PublicKey, SigningKey};
-use quorate_core::wire::members::{MemberId, MemberRole, Membership};
+use quorate_core::wire::members::{MemberId, MemberRole, Membership, NativeClient};
 use quorate_replica::groups::Directory;
 use quorate_runtime::http::client::Access;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ struct State {
     survey: Survey,
     nodes: Membership,
     approver: Approver,
-    /// The admin address of a node that is being expelled. It is not asked, so that it cannot hold anything up.
+    /// The admin address of a node that is being expelled.
     expelled: Option<String>,
 }
 
@@ -71,7 +71,7 @@ impl Execution<'_> {
     async fn observe(&self) -> Result<State, Failure> {
         let (config, known) = (self.directory.config(), self.directory.latest().catalog.clone());
         let members = self.directory.membership().latest().membership.clone();
-        let expelled = admins(&members).find(|address| self.is_leaving(known.organisations(), address));
+        let expelled = self.proposal.change.leaver(&members, &known);
         let addresses = Vec::from_iter(admins(&members).filter(|address| Some(address) != expelled.as_ref()));
         let control = Control {
             endpoints: &addresses,
@@ -94,18 +94,6 @@ impl Execution<'_> {
             collected: Arc::default(),
         };
         Ok(State { survey, nodes, approver, expelled })
-    }
-
-    /// Whether the proposal takes away the node with this admin address.
-    fn is_leaving(&self, organisations: Option<&Organisations>, address: &str) -> bool {
-        let Change::Organisations { expel, admit, .. } = &self.proposal.change else { return false };
-        let is_dropped = |profile: &Profile| profile.nodes.iter().all(|node| node.admin != address);
-        organisations.and_then(|all| all.at(address)).is_none_or(|owner| {
-            admit
-                .iter()
-                .find(|profile| profile.name == owner.name)
-                .map_or(expel.contains(&owner.name), is_dropped)
-        })
     }
 
     fn control<'s>(&'s self, state: &'s State) -> Control<'s> {
@@ -203,6 +191,37 @@ impl Execution<'_> {
         if answers.confirmations() < driver.needed { Err(answers.failure(driver.needed)) } else { Ok(()) }
     }
 
+    /// A new client gets its rules before it may connect.
+    async fn change_clients(
+        &self,
+        state: &State,
+        organisations: &Organisations,
+        clients: Vec<NativeClient>,
+    ) -> Result<(), Failure> {
+        let is_listed =
+            |id| organisations.all.iter().flat_map(|it| &it.clients).any(|(listed, _)| *listed == id);
+        let gone =
+            state.nodes.clients.iter().filter(|it| !is_listed(it.id)).map(|it| Edit::RemoveClient(it.id));
+        let has_rules =
+            |id| state.survey.catalog.policy().is_some_and(|policy| policy.writers.rules.contains_key(id));
+        for (name, (id, _)) in
+            organisations.all.iter().flat_map(|it| std::iter::repeat(&it.name).zip(&it.clients))
+        {
+            if !has_rules(id) && state.nodes.clients.iter().all(|client| client.id != *id) {
+                self.submit(
+                    &self.observe().await?,
+                    Request::Trust(first_rules(name, *id)),
+                    Options::default(),
+                )
+                .await?;
+            }
+        }
+        for edit in gone.chain(clients.into_iter().map(Edit::AddClient)) {
+            self.submit(&self.observe().await?, Request::Edit(edit), Options::default()).await?;
+        }
+        Ok(())
+    }
+
     /// Publishes the new list of organisations first, so that an expelled one loses its rights at once. Then it makes
     /// the members and native clients match that list.
     async fn change_organisations(&self, state: &State, dry_run: bool) -> Result<(), Failure> {
@@ -226,27 +245,7 @@ impl Execution<'_> {
         if dry_run {
             return Ok(());
         }
-        let is_listed =
-            |id| organisations.all.iter().flat_map(|it| &it.clients).any(|(listed, _)| *listed == id);
-        let gone =
-            state.nodes.clients.iter().filter(|it| !is_listed(it.id)).map(|it| Edit::RemoveClient(it.id));
-        let has_rules =
-            |id| state.survey.catalog.policy().is_some_and(|policy| policy.writers.rules.contains_key(id));
-        for (name, (id, _)) in
-            organisations.all.iter().flat_map(|it| std::iter::repeat(&it.name).zip(&it.clients))
-        {
-            if !has_rules(id) && state.nodes.clients.iter().all(|client| client.id != *id) {
-                self.submit(
-                    &self.observe().await?,
-                    Request::Trust(first_rules(name, *id)),
-                    Options::default(),
-                )
-                .await?;
-            }
-        }
-        for edit in gone.chain(clients.into_iter().map(Edit::AddClient)) {
-            self.submit(&self.observe().await?, Request::Edit(edit), Options::default()).await?;
-        }
+        self.change_clients(state, &organisations, clients).await?;
         // An interrupted change of nodes may have altered the members already, so it is not among those below.
         if !state.survey.catalog.sections.operations.is_empty() {
             self.submit(

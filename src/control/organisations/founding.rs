@@ -7,6 +7,7 @@ use crate::members::Trust;
 use quorate_catalog::initial::InitialPolicies;
 use quorate_catalog::policy::Policy;
 use quorate_catalog::quotas::QUOTA_BYTES_MAX;
+use quorate_consensus::{Capabilities, ProtocolKind};
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{GROUP_ONE, level};
 use quorate_core::crypto::ClusterId;
@@ -22,10 +23,15 @@ pub struct Founding {
     nonce: String,
     /// The feature level at which the cluster starts.
     pub level: u64,
+    protocol: String,
     threshold: u8,
     f: u8,
     pub maxmemory: u64,
     pub organisations: Vec<Profile>,
+}
+
+fn suits(protocol: Capabilities) -> bool {
+    protocol.is_byzantine() && !protocol.dealt_keys
 }
 
 impl Founding {
@@ -38,7 +44,9 @@ impl Founding {
         let nodes: usize = organisations.iter().map(|it| it.nodes.len()).sum();
         let (nonce, f) =
             (to_hex(&env::random_bytes()[..16]), f.unwrap_or((nodes.saturating_sub(1) / 3) as u8));
-        let founding = Founding { nonce, level: level::NEWEST, threshold, f, maxmemory, organisations };
+        let protocol = ProtocolKind::with(suits).next().expect("PBFT does").name().into();
+        let founding =
+            Founding { nonce, level: level::NEWEST, protocol, threshold, f, maxmemory, organisations };
         founding.roster().map(|_| founding)
     }
 
@@ -59,8 +67,13 @@ impl Founding {
     /// It covers the parsed fields, so comments, spacing and line ends may change.
     pub fn hash(&self) -> [u8; 32] {
         let members = Vec::from_iter(self.organisations.iter().map(Profile::digest));
-        let fields = (&self.nonce, self.level, self.threshold, self.f, self.maxmemory, members);
+        let fields =
+            (&self.nonce, self.level, &self.protocol, self.threshold, self.f, self.maxmemory, members);
         blake3::derive_key("quorate v1 founding document", &serde_json::to_vec(&fields).expect("plain data"))
+    }
+
+    pub fn protocol(&self) -> Option<ProtocolKind> {
+        ProtocolKind::named(&self.protocol).filter(|kind| suits(kind.capabilities()))
     }
 
     pub fn cluster(&self) -> ClusterId {
@@ -69,10 +82,10 @@ impl Founding {
 
     /// The organisations with the ids of their nodes and native clients, checked.
     pub fn roster(&self) -> Result<Roster, String> {
-        if !(level::V6..=level::NEWEST).contains(&self.level) {
+        if !(level::V6..=level::NEWEST).contains(&self.level) || self.protocol().is_none() {
             return Err(format!(
-                "the document is for feature level {}; use the release that wrote it",
-                self.level
+                "the document is for {:?} at feature level {}; use the release that wrote it",
+                self.protocol, self.level
             ));
         } else if QUOTA_BYTES_MAX < self.maxmemory {
             return Err(format!(

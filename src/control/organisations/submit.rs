@@ -26,7 +26,7 @@ impl Control<'_> {
     /// The members and the catalog, as more than f nodes report them.
     pub async fn governed(&self) -> Result<(Membership, Catalog), Failure> {
         let nodes = self.members().await?;
-        let addresses = Vec::from_iter(admins(&nodes));
+        let addresses = self.askable(admins(&nodes));
         let target = Target { addresses: &addresses, config: self.config, access: &self.access };
         let catalog = Survey::among(&target, Some(nodes.members.len()), false, HTTP_TIMEOUT).await?.catalog;
         Ok((nodes, catalog))
@@ -71,8 +71,10 @@ impl Control<'_> {
         let (nodes, catalog) = self.governed().await?;
         proposal.check(&catalog)?;
         let needed = catalog.organisations().map_or(1, |all| all.threshold.into());
-        let (addresses, text, id) =
-            (Vec::from_iter(admins(&nodes)), &proposal.to_toml(), to_hex(&proposal.id()));
+        let (lost, text, id) =
+            (proposal.change.leaver(&nodes, &catalog), &proposal.to_toml(), to_hex(&proposal.id()));
+        let addresses = Vec::from_iter(admins(&nodes).filter(|address| Some(address) != lost.as_ref()));
+        let others = Control { endpoints: &addresses, lost, ..self.clone() };
         let post = |address| async move {
             object(
                 address,
@@ -90,7 +92,7 @@ impl Control<'_> {
             env::sleep(PAUSE).await;
             // The nodes are asked first, so that one that has stopped because it is done is not taken for one that has failed.
             let reports = self.reports(&addresses).await;
-            if let Ok((nodes, catalog)) = self.governed().await {
+            if let Ok((nodes, catalog)) = others.governed().await {
                 if is_done(proposal, &nodes, &catalog) {
                     return Ok(nodes);
                 } else if shown != (catalog.version, nodes.epoch) {

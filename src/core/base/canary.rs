@@ -365,6 +365,8 @@ canaries! {
     RegionSpeaksBeforeReplay = "region-speaks-before-replay", "hazard R22; Raft thesis 6.4";
     /// A change of nodes takes its first step before the classes are checked.
     ChangeBeforeCheck = "change-before-check", "docs/operating/members.md: a refusal changes nothing";
+    /// A resize with zero trust switches to the new groups without comparing what they have received.
+    ResizeUnverified = "resize-unverified", "PBFT, 4.3: state from one replica needs a digest from f + 1";
     /// A proposal that has been carried out is accepted again.
     ProposalReplayed = "proposal-replayed", "EIP-155: a signed transaction is valid once";
     /// A proposal is accepted with one signature fewer than the threshold.

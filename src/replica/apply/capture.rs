@@ -13,7 +13,8 @@ use super::HostedMachine;
 use super::hosted::Hosted;
 use crate::groups::captures::{CaptureItem, KEY_SUFFIX, MARKER_BYTES, Outlet, Waiting};
 use crate::groups::unshipped::Budget;
-use quorate_core::base::{Digest, Term};
+use quorate_catalog::clients::sender_of;
+use quorate_core::base::{Digest, NodeId, Term};
 use quorate_core::wire::Entry;
 use quorate_core::wire::hop::SnapshotId;
 use quorate_store::{CopyStep, ExportStep, Keyspace};
@@ -33,12 +34,12 @@ fn offer<T>(sender: &SyncSender<T>, held: &mut Option<T>, value: T) -> Option<bo
 }
 
 impl<M: HostedMachine> Hosted<M> {
-    /// Begins a capture if `batch` is an awaited marker. `is_entry` means that it came through the log. Must
+    /// Begins a capture if `batch` is an awaited marker. `sender` has put it into the log, if it came that way. Must
     /// be called after `batch` is applied or queried and before its reply is sent.
     #[inline]
-    pub(super) fn capture_at_marker(&mut self, batch: &[u8], is_entry: bool) {
+    pub(super) fn capture_at_marker(&mut self, batch: &[u8], sender: Option<NodeId>) {
         if batch.len() == MARKER_BYTES && batch.ends_with(KEY_SUFFIX) {
-            self.begin_capture(Digest::of(batch), is_entry);
+            self.begin_capture(Digest::of(batch), sender);
         }
     }
 
@@ -52,8 +53,13 @@ impl<M: HostedMachine> Hosted<M> {
     }
 
     #[cold]
-    fn begin_capture(&mut self, marker_hash: Digest, is_entry: bool) {
-        let is_due = |one: &Waiting| one.marker_hash == marker_hash && (is_entry || !one.needs_entry);
+    fn begin_capture(&mut self, marker_hash: Digest, sender: Option<NodeId>) {
+        let sender = sender.map(|node| sender_of(self.id, node));
+        let is_due = |one: &Waiting| {
+            one.marker_hash == marker_hash
+                && (sender.is_some() || !one.needs_entry)
+                && one.lockstep.is_none_or(|(node, _)| sender == Some(node))
+        };
         let Some(capture) = self.status.captures.take(is_due) else { return };
         let is_copy = |one: &Waiting| matches!(one.outlet, Outlet::Copy(..));
         if let Outlet::Backup(sender, _) = &capture.outlet
@@ -82,11 +88,63 @@ impl<M: HostedMachine> Hosted<M> {
         self.exporting.push(capture);
     }
 
+    /// Takes one step of a copy in lockstep, if `entry` is its marker. Returns false while the entry must wait for that.
+    ///
+    /// A step runs to its result between two entries, so its result does not depend on a replica's speed or cache.
+    #[cold]
+    pub(super) fn step_at_marker(&mut self, shared: &mut super::shared::Shared, entry: &Entry) -> bool {
+        let (batch, sender, applied) =
+            (entry.body.bytes(), sender_of(self.id, entry.origin.node), self.applier().applied());
+        let is_due = |one: &Waiting| {
+            one.lockstep.is_some_and(|(node, last)| node == sender && last.max(applied) < entry.slot)
+                && batch.len() == MARKER_BYTES
+                && one.marker_hash == Digest::of(batch)
+        };
+        let Some(at) = self.exporting.iter().position(is_due) else { return true };
+        let (keyspace, capture) = (self.store.keyspace_mut(), &mut self.exporting[at]);
+        let Outlet::Copy(pieces, held, _) = &mut capture.outlet else { return true };
+        let step = held.take().unwrap_or_else(|| keyspace.copy_step());
+        if step == CopyStep::Pending {
+            if keyspace.is_capture_waiting() {
+                shared.await_reads(self.id);
+                self.is_blocked = true;
+            } else {
+                self.is_stepping = true;
+            }
+            return false;
+        }
+        let is_last = matches!(step, CopyStep::Done | CopyStep::Failed(_));
+        match offer(pieces, held, step) {
+            Some(false) => {
+                self.is_blocked = true;
+                return false;
+            }
+            Some(true) if !is_last => capture.lockstep = Some((sender, entry.slot)),
+            _ => {
+                keyspace.set_copy(None);
+                self.exporting.remove(at);
+            }
+        }
+        true
+    }
+
+    /// Publishes the digests of a resize's pieces after the last one.
+    #[cold]
+    pub(super) fn note_import(&mut self) {
+        *quorate_core::base::lock(&self.status.imported) = self.keyspace().imported().collect();
+    }
+
     /// Advances the captures in progress, as fast as their readers consume the chunks.
     pub(super) fn step_capture(&mut self, shared: &mut super::shared::Shared) -> usize {
         let keyspace = self.store.keyspace_mut();
-        let mut done = 0;
+        let mut done = usize::from(std::mem::take(&mut self.is_stepping));
         self.exporting.retain_mut(|capture| {
+            if capture.lockstep.is_some() {
+                if !capture.is_wanted() {
+                    keyspace.set_copy(None);
+                }
+                return capture.is_wanted();
+            }
             let yields = shared.now < shared.background_at && matches!(capture.outlet, Outlet::Backup(..));
             let mut has_worked = if yields { Some(false) } else { step(keyspace, &mut capture.outlet) };
             if keyspace.is_capture_waiting() {

@@ -157,7 +157,9 @@ impl<M: HostedMachine> Hosted<M> {
     /// Applies the entry, or keeps holding it while its searches are not ready.
     #[inline]
     fn apply_held(&mut self, shared: &mut Shared, held: Committed, clock: &dyn Fn() -> Instant) {
-        if !self.prepare_entry(shared, &held) {
+        if !(self.exporting.is_empty() || self.step_at_marker(shared, &held.entry))
+            || !self.prepare_entry(shared, &held)
+        {
             self.held = Some(held);
             return;
         }
@@ -245,7 +247,10 @@ impl<M: HostedMachine> Hosted<M> {
         if let Some(budget) = &shared.backup_budget {
             self.record_for_backup(entry, budget);
         }
-        self.capture_at_marker(entry.body.bytes(), true);
+        self.capture_at_marker(entry.body.bytes(), Some(entry.origin.node));
+        if entry.body.bytes().first() == Some(&quorate_store::routing::IMPORT) {
+            self.note_import();
+        }
         if admission == Admission::Applied
             && let Some(marker) = Marker::of(entry.origin, entry.sequence)
         {
@@ -317,7 +322,7 @@ impl<M: HostedMachine> Hosted<M> {
         let Some(Replies { bytes, ends, .. }) = replies else {
             return shared.answer(self.id, Answer::ReadFailed { id, why: Failure::Repairing });
         };
-        self.capture_at_marker(batch, false);
+        self.capture_at_marker(batch, None);
         shared.answer(self.id, Answer::Read { id, replies: bytes.into(), ends });
     }
 

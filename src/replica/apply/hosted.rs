@@ -65,6 +65,8 @@ pub(super) struct Hosted<M: HostedMachine> {
     pub restoring: Option<Box<Restoring<M>>>,
     /// The captures of the state that are in progress for a backup or a resize.
     pub exporting: Vec<crate::groups::captures::Waiting>,
+    /// The held entry waits for a step of a copy, which has made progress in this turn.
+    pub is_stepping: bool,
     pub digests: Digests,
     pub comparing: Comparing,
     pub replies: GroupReplies,
@@ -111,6 +113,7 @@ impl<M: HostedMachine> Hosted<M> {
             snapshots: Snapshots::new(group.triggers()),
             restoring: None,
             exporting: Vec::new(),
+            is_stepping: false,
             replies,
             eras: None,
             idle: Idle::default(),

@@ -107,7 +107,7 @@ impl<M: HostedMachine> Hosted<M> {
         if entry.kind != EntryKind::Batch {
             return self.is_repaired(shared, Batch::Entry(entry.slot));
         }
-        let runs_reads = self.has_replies(shared, entry.origin, held.is_answered);
+        let runs_reads = self.has_replies(shared, entry, held.is_answered);
         let batch = Batch::Entry(entry.slot);
         // Finding the entry's values again in every turn would take longer than the eviction that the entry
         // waits for.
@@ -136,7 +136,7 @@ impl<M: HostedMachine> Hosted<M> {
             let Decided::Commit { entry, is_answered, .. } = value else { continue };
             let batch = Batch::Entry(entry.slot);
             if entry.kind == EntryKind::Batch && !self.prefetches.reads.contains_key(&batch) {
-                let runs_reads = self.has_replies(shared, entry.origin, *is_answered);
+                let runs_reads = self.has_replies(shared, entry, *is_answered);
                 batches.push((batch, entry.body.bytes().clone(), runs_reads));
             }
         }

@@ -22,7 +22,8 @@ const TOO_LARGE: &[u8] = b"-ERR a proof covers a reply of at most 8 MiB, beside 
 impl<M: HostedMachine> Hosted<M> {
     #[cold]
     pub(super) fn note_question(&mut self, entry: &Entry, replies: &Replies, is_own: bool) {
-        let (node, time) = (entry.origin.node, self.applier().timestamp());
+        let (node, time) =
+            (quorate_catalog::clients::sender_of(self.id, entry.origin.node), self.applier().timestamp());
         if is_client(node)
             || self.is_fenced()
             || self.keyspace().is_importing()

@@ -83,7 +83,7 @@ impl<M: HostedMachine> Hosted<M> {
             self.searching.blocks_entries = false;
             return true;
         }
-        let has_replies = self.has_replies(shared, entry.origin, committed.is_answered);
+        let has_replies = self.has_replies(shared, entry, committed.is_answered);
         let quota = self.applier().quota();
         let share = quota.map_or(u64::from(entry.memory_mib_max) << 20, |quota| quota.bytes);
         let evicts = quota.is_some_and(|quota| quota.eviction != Eviction::Never);
@@ -95,8 +95,17 @@ impl<M: HostedMachine> Hosted<M> {
 
     /// Whether this replica produces the replies to a batch, and so runs its reads.
     #[inline]
-    pub(super) fn has_replies(&self, shared: &Shared, origin: Origin, is_answered: bool) -> bool {
-        origin == shared.own || self.owes_replies(origin, is_answered) || is_cached(origin)
+    pub(super) fn has_replies(
+        &self,
+        shared: &Shared,
+        entry: &quorate_core::wire::Entry,
+        is_answered: bool,
+    ) -> bool {
+        let origin = entry.origin;
+        origin == shared.own
+            || self.owes_replies(origin, is_answered)
+            || is_cached(origin)
+            || entry.body.bytes().ends_with(crate::groups::answers::SUFFIX)
     }
 
     /// Whether another node or a native client still waits for this replica's replies to a batch.

@@ -4,7 +4,7 @@
 //! *marker*, a read of a random key.
 
 use bytes::Bytes;
-use quorate_core::base::{Digest, lock};
+use quorate_core::base::{Digest, NodeId, Slot, lock};
 use quorate_resp::{Op, batch};
 use quorate_store::{CopyOrder, CopyStep};
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
@@ -55,6 +55,9 @@ pub(crate) struct Waiting {
     pub(crate) needs_entry: bool,
     /// Whether this capture is cancelled when another backup wants the group.
     pub(crate) yields: bool,
+    /// For a copy that all replicas compute alike: the node whose markers count, and the slot of the last one. The first
+    /// marker begins the copy, and each later one takes a step.
+    pub(crate) lockstep: Option<(NodeId, Slot)>,
     pub(crate) outlet: Outlet,
     /// Dead once the `Capture` has been dropped.
     reader: Weak<()>,
@@ -105,19 +108,26 @@ impl Captures {
             marker_hash,
             needs_entry,
             yields,
+            lockstep: None,
             outlet: Outlet::Backup(sender, None),
             reader: Arc::downgrade(&reader),
         });
         Capture { items, _reader: reader }
     }
-    /// Like `arm`, for a resize, which makes at most one copy of a group.
-    pub fn arm_copy(&self, marker_hash: Digest, order: CopyOrder) -> Capture<CopyStep> {
+    /// Like `arm`, for a resize, which makes at most one copy of a group. With a `leader`, that node's markers pace the copy.
+    pub fn arm_copy(
+        &self,
+        marker_hash: Digest,
+        order: CopyOrder,
+        leader: Option<NodeId>,
+    ) -> Capture<CopyStep> {
         let ((sender, items), reader) = (sync_channel(CHUNKS_MAX), Arc::new(()));
         let outlet = Outlet::Copy(sender, None, Box::new(order));
         self.waiting().push(Waiting {
             marker_hash,
             needs_entry: true,
             yields: false,
+            lockstep: leader.map(|node| (node, Slot::ZERO)),
             outlet,
             reader: Arc::downgrade(&reader),
         });

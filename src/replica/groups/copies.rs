@@ -17,6 +17,20 @@ pub struct Copying {
     pub round_ms: u64,
     pub is_done: bool,
     pub error: Option<String>,
+    /// The node only computes the pieces that another sends.
+    #[serde(default)]
+    pub is_check: bool,
+    /// Once it is done, with zero trust.
+    #[serde(default)]
+    pub digests: Vec<StreamDigest>,
+}
+
+/// The digest of the pieces from one old group to one new group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StreamDigest {
+    pub from: u32,
+    pub to: u32,
+    pub digest: [u8; 32],
 }
 
 /// The answer to `POST /catalog/resize`.
@@ -26,4 +40,7 @@ pub struct Report {
     /// Whether the node's front ends have paused and have no command of the class in flight.
     pub has_paused: bool,
     pub copies: Vec<Copying>,
+    /// What the node's replicas of the new groups have received.
+    #[serde(default)]
+    pub imported: Vec<StreamDigest>,
 }

@@ -105,6 +105,8 @@ pub struct StoreStatus {
     pub captures: Captures,
     /// Its replies to the reads that proofs are made of.
     pub answers: Answers,
+    /// [`quorate_store::Keyspace::imported`].
+    pub imported: std::sync::Arc<std::sync::Mutex<Vec<(u32, quorate_core::base::Digest)>>>,
     /// Where the store reports the users.
     pub users: Option<Users>,
 }

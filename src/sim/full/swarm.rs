@@ -177,6 +177,15 @@ impl Raft {
     };
 }
 
+const CALM_DRIVER: SimDriverOptions = SimDriverOptions {
+    buffers: 64,
+    buffer_bytes: 16 << 10,
+    accept_fails: 0,
+    short_receives: 0,
+    short_transfers: 0,
+    direct: true,
+};
+
 const CALM_SIZES: Sizes = Sizes {
     ring_values: 256,
     disk_requests_max: 64,
@@ -460,14 +469,7 @@ impl Swarm {
             reads_of_ten: 5,
             ballast: 0,
             sizes: CALM_SIZES,
-            driver_options: SimDriverOptions {
-                buffers: 64,
-                buffer_bytes: 16 << 10,
-                accept_fails: 0,
-                short_receives: 0,
-                short_transfers: 0,
-                direct: true,
-            },
+            driver_options: CALM_DRIVER,
             file_delay: Duration::from_millis(2),
             skip_per_mille: 0,
             delay_us: 500,

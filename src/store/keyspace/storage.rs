@@ -162,6 +162,16 @@ impl Keyspace {
         self.state.is_importing
     }
 
+    /// With zero trust, the digest of the pieces from each old group, once a resize has sent them all.
+    pub fn imported(&self) -> impl Iterator<Item = (u32, quorate_core::base::Digest)> {
+        self.state
+            .local
+            .imported
+            .iter()
+            .filter(|_| !self.state.is_importing)
+            .map(|(source, it)| (*source, it.digest))
+    }
+
     /// Whether a backup or a resize waits for reads.
     pub fn is_capture_waiting(&self) -> bool {
         let copy = self.state.local.source.as_ref().map(|source| &source.read_ahead);

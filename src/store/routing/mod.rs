@@ -147,7 +147,7 @@ impl Routing {
 }
 
 /// The opcodes of the internal commands, from here to `MEASURE`. `commands::execute::catalog` describes each.
-pub(crate) const IMPORT: u8 = 239;
+pub const IMPORT: u8 = 239;
 
 pub(crate) const GET: u8 = 240;
 

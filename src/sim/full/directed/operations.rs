@@ -13,6 +13,7 @@ use quorate_catalog::{Definition, change};
 use quorate_consensus::ProtocolKind;
 use quorate_control::members::{ClassChange, Request, Trust};
 use quorate_core::base::{GROUP_ONE, GroupId, NodeSet, ReadMode};
+use quorate_resp::batch::write_frame;
 
 /// A cluster with one class beside the default class, whose operator does nothing yet.
 fn world(nodes: usize, protocol: ProtocolKind) -> World {
@@ -115,6 +116,27 @@ pub fn resizes_during_transfers() {
     world.play(0);
 }
 
+/// A node tries to be the first to tell the new groups of a resize that the old group has sent all keys. `attempt` is the first new group.
+fn forge_copy(world: &mut World, attempt: u32) {
+    const END: u8 = 205;
+    for _ in 0..200 {
+        let catalog = world.catalog();
+        for (resize, to) in catalog
+            .resize()
+            .filter(|it| it.to.start == attempt)
+            .iter()
+            .flat_map(|it| std::iter::repeat(it).zip(it.to.clone()))
+        {
+            let header = [&resize.from.start.to_le_bytes()[..], &[0; 8], &1_u64.to_le_bytes()].concat();
+            let (mut end, mut piece) = (Vec::new(), Vec::new());
+            write_frame(&mut end, END, 0, std::iter::empty());
+            write_frame(&mut piece, quorate_store::routing::IMPORT, 0, [&header[..], &end].into_iter());
+            world.submit_batch((1, GroupId(to)), piece, None, Waiter::Scenario);
+        }
+        world.run_for(1);
+    }
+}
+
 /// Every node, member or not, keeps writing to two PBFT classes of a zero-trust cluster while they are created, resized and moved.
 pub fn zero_trust() {
     const SIGNED: &str = "only signed writes";
@@ -151,11 +173,15 @@ pub fn zero_trust() {
             name: "old".into(),
             partitions: Some(2),
             replicas: None,
-            trusted: vec![first],
+            trusted: Vec::new(),
         }),
         Command::Submit(Request::Class("new".into(), ClassChange::Replace(first, last))),
     ] {
-        world.carry_out(command, attack);
+        let first_attempt = world.catalog().next_group.0;
+        world.carry_out(command, |world| {
+            attack(world);
+            forge_copy(world, first_attempt);
+        });
         world.run_for(1000);
         for (line, value) in [("GET old:k", "true"), ("GET new:k", "nil")] {
             call(&mut world, 1, line, Some(ReadMode::Linearizable));

@@ -95,6 +95,7 @@ fn needs_general_path(state: &State) -> bool {
         original_scripts: _,
         models: _,
         source: _,
+        imported: _,
         events: _,
         statistics: _,
     } = local;

@@ -11,6 +11,7 @@
 //! the opcodes below.
 
 pub(crate) mod backup;
+pub(crate) mod digests;
 mod outbox;
 pub(crate) mod source;
 pub(crate) mod target;

@@ -131,6 +131,14 @@ pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, Comm
         source,
         &[position, signer.as_slice().as_flattened()].concat(),
     );
+    if state.entry.access.is_guarded && signer.is_none() {
+        state
+            .local
+            .imported
+            .entry((&source[..]).get_u32_le())
+            .or_default()
+            .add_numbered(number, header, body);
+    }
     apply_piece(state, source, body).map(|()| true)
 }
 

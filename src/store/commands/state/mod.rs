@@ -118,6 +118,8 @@ pub(crate) struct LocalCaches {
     pub models: model::Progress,
     /// Set while this replica copies the group for a resize.
     pub source: Option<Box<resize::Source>>,
+    /// For each old group, the pieces that a new group with zero trust has applied.
+    pub imported: quorate_core::base::SortedMap<u32, resize::PieceDigest>,
     /// The events that have not been passed to the front ends yet.
     pub events: Events,
     pub statistics: super::statistics::Statistics,

@@ -4,11 +4,18 @@
 use super::State;
 use crate::table::read_ahead::ReadAhead;
 use quorate_catalog::Class;
-use quorate_core::base::{GroupId, SortedMap};
+use quorate_core::base::{Digest, GroupId, SortedMap};
 use quorate_resp::blob::Part;
 use std::collections::VecDeque;
 use std::collections::btree_set::IntoIter;
 use std::iter::Peekable;
+
+/// The hash of a stream of pieces. `resize::digests` computes it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PieceDigest {
+    pub digest: Digest,
+    pub(crate) count: u64,
+}
 
 /// What to copy, and where.
 #[derive(Clone, Debug)]

@@ -154,18 +154,20 @@ impl Builder<'_> {
         }
     }
 
-    /// Records the nodes that are trusted to copy keys. One replica copies each group, and the others cannot
-    /// check what it sends.
+    /// Records the nodes that may copy keys. Below feature level 6 nobody checks what they send, so the operator must name them.
     fn trust_copiers(&mut self, class: &Class, trusted: &[MemberId]) -> Result<(), Failure> {
         let position = |id: &MemberId| position_of(*id, &self.nodes).map_err(Failure::usage);
         let copiers: NodeSet = trusted.iter().map(position).collect::<Result<_, _>>()?;
+        let is_checked = level::V6 <= self.observed.level;
+        let copiers = if trusted.is_empty() && is_checked { self.nodes.nodes() } else { copiers };
         let lacks_one = |set: &&Class| {
             self.catalog.members_of(set, &self.nodes).voters().and(copiers).and(self.up()).is_empty()
         };
         if let Some(set) = self.catalog.sets_of(class).iter().find(lacks_one) {
             return Err(Failure::usage(format!(
-                "one member copies the keys of {}, and could change them; name a running one that you trust with --trust-nodes ID",
-                self.catalog.title(set)
+                "one member copies the keys of {}{}; name a running one with --trust-nodes ID",
+                self.catalog.title(set),
+                if is_checked { "" } else { ", and could change them until all nodes are upgraded" }
             )));
         }
         self.trust(Trust::Copiers(copiers))

@@ -3,7 +3,8 @@
 //!
 //! `?fence=ID` installs the fences of the class that has this group. A *fence* makes a group refuse keys that
 //! it does not own. `?copy=ID,...` begins to copy the keys of these groups from this node's replicas to the
-//! new groups, in batches called *pieces*.
+//! new groups, in batches called *pieces*. With `&by=NODE`, that node sends the pieces, and the others only compute
+//! their digests.
 
 use super::drive;
 use super::drive::send;
@@ -11,15 +12,15 @@ use super::{Answer, error, steps};
 use quorate_catalog::Catalog;
 use quorate_catalog::change::Finding;
 use quorate_catalog::resize::{Phase, Resize};
-use quorate_core::base::{GroupId, lock};
-use quorate_replica::groups::captures::Marker;
-use quorate_replica::groups::copies::{Copying, Report};
+use quorate_core::base::{Digest, GroupId, NodeId, SortedMap, lock};
+use quorate_replica::groups::captures::{Capture, Marker};
+use quorate_replica::groups::copies::{Copying, Report, StreamDigest};
 use quorate_replica::groups::{Directory, Group};
 use quorate_replica::probe::GroupAccess;
 use quorate_replica::sync::env;
 use quorate_runtime::http::message::{Request, Response};
 use quorate_store::routing::{Call, Procedure};
-use quorate_store::{CopyOrder, CopyStep};
+use quorate_store::{CopyOrder, CopyStep, PieceDigest};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::TryRecvError;
@@ -28,6 +29,8 @@ use std::time::Duration;
 const PIECE_BYTES: usize = 256 << 10;
 /// The number of pieces in flight, shared by all copies that one request begins. Each copy gets at least one.
 const WINDOW: usize = 8;
+/// The markers in flight. Their pieces must fit into the capture's channel, with those of repeated markers.
+const MARKERS_MAX: usize = 3;
 const POLL_PAUSE: Duration = Duration::from_millis(2);
 pub(super) const CALL_WAIT: Duration = Duration::from_secs(30);
 /// How long a copy may make no progress before it fails.
@@ -47,26 +50,35 @@ pub(super) async fn answer(access: &GroupAccess, request: &Request) -> Answer {
     lock(copies).retain(|_, copy| copy.resize == resize.to.start);
     let ids = request.parameter("copy").unwrap_or_default().split(',').filter_map(|id| id.parse().ok());
     let ids = Vec::from_iter(ids.filter(|id| resize.from.contains(id)).map(GroupId));
-    for group in ids.iter().filter_map(|id| groups.all.get(id)) {
-        let fresh = Copying { group: group.id.0, resize: resize.to.start, ..Copying::default() };
+    let (leader, node) = (
+        request.parameter("by").and_then(|id| id.parse().ok()).map(NodeId),
+        access.directory.config().node.id,
+    );
+    for group in
+        ids.iter().filter_map(|id| groups.all.get(id)).filter(|group| group.is_member || leader.is_none())
+    {
+        let is_check = leader.is_some_and(|leader| leader != node);
+        let fresh = Copying { group: group.id.0, resize: resize.to.start, is_check, ..Copying::default() };
         let running = lock(copies).contains_key(&group.id);
         if !running {
             lock(copies).insert(group.id, fresh);
-
-            env::detach(
-                Pump {
-                    access: access.clone(),
-                    group: group.clone(),
-                    resize: resize.clone(),
-                    window: WINDOW.div_ceil(ids.len()),
-                }
-                .run(),
-            );
+            let (access, group, resize) = (access.clone(), group.clone(), resize.clone());
+            let pump = Pump { access, group, resize, window: WINDOW.div_ceil(ids.len()), leader, is_check };
+            // The replica waits for the marker before the answer lets another node send it.
+            let armed = pump.arm();
+            env::detach(pump.run(armed));
         }
     }
     let has_paused = access.directory.routes().latest().front_ends.has_paused(resize.to.start);
-    let (node, copies) = (access.directory.config().node.id.0, lock(copies).values().cloned().collect());
-    Ok(Response::json(200, &serde_json::json!(Report { node, has_paused, copies })))
+    let received = |group: &Arc<Group>| {
+        let stream =
+            |(from, digest): &(u32, Digest)| StreamDigest { from: *from, to: group.id.0, digest: digest.0 };
+        Vec::from_iter(lock(&group.store.imported).iter().map(stream))
+    };
+    let imported =
+        resize.to.clone().filter_map(|id| groups.all.get(&GroupId(id))).flat_map(received).collect();
+    let copies = lock(copies).values().cloned().collect();
+    Ok(Response::json(200, &serde_json::json!(Report { node: node.0, has_paused, copies, imported })))
 }
 
 /// Installs the fences that the catalog prescribes for these groups.
@@ -92,11 +104,17 @@ struct Pump {
     resize: Resize,
     /// The most pieces in flight.
     window: usize,
+    /// With zero trust, the node that sends the pieces. Its markers make all replicas compute them alike.
+    leader: Option<NodeId>,
+    is_check: bool,
 }
 
+/// A copy that begins when its marker is applied.
+type Armed = Result<(Marker, Capture<CopyStep>), String>;
+
 impl Pump {
-    async fn run(self) {
-        let error = self.copy().await.err();
+    async fn run(self, armed: Armed) {
+        let error = self.copy(armed).await.err();
         self.report(|copy| (copy.is_done, copy.error) = (error.is_none(), error));
     }
 
@@ -118,10 +136,11 @@ impl Pump {
         }
     }
 
-    /// Forwards the pieces that the store produces, first of all keys and then in rounds of the newer writes,
-    /// until the old group is frozen and everything is copied.
-    async fn copy(&self) -> Result<(), String> {
-        let (directory, marker) = (&self.access.directory, Marker(env::random_bytes()));
+    fn arm(&self) -> Armed {
+        let shared =
+            |_| Digest::of([self.resize.to.start, self.group.id.0].map(u32::to_le_bytes).as_flattened()).0;
+        let (directory, marker) =
+            (&self.access.directory, Marker(self.leader.map_or_else(env::random_bytes, shared)));
         let order = CopyOrder {
             from: (*self.group.whole).clone(),
             to: directory.latest().catalog.whole_of(self.resize.to.start).ok_or("the resize has ended")?,
@@ -130,18 +149,33 @@ impl Pump {
         };
         // The copy starts when a *marker*, a command with a random key, is applied. That ensures that the
         // replica has applied the freeze of any earlier attempt.
-        let steps = self.group.store.captures.arm_copy(marker.hash(), order);
+        Ok((marker, self.group.store.captures.arm_copy(marker.hash(), order, self.leader)))
+    }
+
+    async fn send_markers(&self, marker: Marker, count: usize) -> Result<(), String> {
         let call = Call { group: self.group.id, batch: marker.batch(), is_write: true };
-        send(self.access.caller.clone(), call, CALL_WAIT)
-            .await
-            .map_err(|_| "it has no leader or no quorum")?;
+        let replies =
+            env::join_all((0..count).map(|_| send(self.access.caller.clone(), call.clone(), CALL_WAIT)))
+                .await;
+        if replies.iter().all(Result::is_ok) { Ok(()) } else { Err("it has no leader or no quorum".into()) }
+    }
+
+    /// Forwards the pieces that the store produces, first of all keys and then in rounds of the newer writes,
+    /// until the old group is frozen and everything is copied.
+    async fn copy(&self, armed: Armed) -> Result<(), String> {
+        let (marker, steps) = armed?;
+        self.send_markers(marker, usize::from(!self.is_check)).await?;
         let (mut calls, mut round_began, mut progressed_at) = (Vec::new(), env::now(), env::now());
+        let mut digests = SortedMap::<u32, PieceDigest>::new();
         loop {
             self.check()?;
             let step = match steps.try_next() {
                 Ok(step) => step,
                 Err(TryRecvError::Empty) if env::since(progressed_at) < STALL_MAX => {
-                    env::sleep(POLL_PAUSE).await;
+                    match self.leader.is_some() && !self.is_check {
+                        true => self.send_markers(marker, self.window.min(MARKERS_MAX)).await?,
+                        false => env::sleep(POLL_PAUSE).await,
+                    }
                     continue;
                 }
                 Err(_) => return Err("its replica has stopped or left".into()),
@@ -149,12 +183,21 @@ impl Pump {
             match step {
                 CopyStep::Pending => {}
                 CopyStep::Failed(why) => return Err(why),
-                CopyStep::Done => return self.deliver(&mut calls).await.and(self.check()),
+                CopyStep::Done => {
+                    let stream = |(to, it): (&u32, &PieceDigest)| StreamDigest {
+                        from: self.group.id.0,
+                        to: *to,
+                        digest: it.digest.0,
+                    };
+                    self.report(|copy| copy.digests = digests.iter().map(stream).collect());
+                    return self.deliver(&mut calls).await.and(self.check());
+                }
                 CopyStep::Piece(group, batch, percent) => {
                     self.report(|copy| {
                         (copy.bytes, copy.percent) = (copy.bytes + batch.len() as u64, percent)
                     });
-                    calls.push(Call { group, batch, is_write: true });
+                    self.leader.iter().for_each(|_| digests.entry(group.0).or_default().add(&batch));
+                    calls.extend((!self.is_check).then_some(Call { group, batch, is_write: true }));
                     if self.window <= calls.len() {
                         self.deliver(&mut calls).await?;
                     }
@@ -165,7 +208,9 @@ impl Pump {
                     self.report(|copy| {
                         (copy.percent, copy.rounds, copy.round_ms) = (100, copy.rounds + 1, took)
                     });
-                    env::sleep(POLL_PAUSE).await;
+                    if !self.is_check {
+                        env::sleep(POLL_PAUSE).await;
+                    }
                 }
             }
             progressed_at = env::now();
