@@ -9,11 +9,12 @@ use crate::members::nodes::admins;
 use crate::members::resize::check_not_resizing;
 use crate::members::settings::check_not_rotating;
 use crate::members::survey::{Survey, Target};
-use crate::members::{Control, Edit, Failure, Joiner, Kind, Options, Request, Signer};
+use crate::members::{ClassChange, Control, Edit, Failure, Joiner, Kind, Options, Request, Signer};
 use quorate_catalog::Catalog;
 use quorate_catalog::change::{self, ChangeError};
 use quorate_catalog::operation::{NewKeys, NodeChange};
-use quorate_catalog::organisations::{Governance, Organisations, Progress};
+use quorate_catalog::organisations::{Governance, Organisation, Organisations, Progress};
+use quorate_core::base::GROUP_ONE;
 use quorate_core::crypto::{PublicKey, SigningKey};
 use quorate_core::wire::members::{MemberId, MemberRole, Membership, NativeClient};
 use quorate_replica::groups::Directory;
@@ -191,6 +192,37 @@ impl Execution<'_> {
         if answers.confirmations() < driver.needed { Err(answers.failure(driver.needed)) } else { Ok(()) }
     }
 
+    /// Gives the place of `old` to another node in each class that would be too small without it. Otherwise a class could
+    /// block an expulsion.
+    async fn keep_classes_whole(&self, old: MemberId, organisations: &Organisations) -> Result<(), Failure> {
+        let State { survey: Survey { catalog, .. }, nodes, .. } = self.observe().await?;
+        for set in catalog.active().filter(|set| set.first_group != GROUP_ONE) {
+            let members = catalog.members_of(set, &nodes);
+            let voters = members.voters();
+            if !voters.contains(old.position()) || 3 * usize::from(members.faulty) + 1 < voters.len() {
+                continue;
+            }
+            let votes = |owner: &&Organisation| {
+                owner.nodes.iter().filter(|(id, _)| voters.contains(id.position())).count()
+            };
+            let is_free = |id: &MemberId| nodes.nodes().without(members.members).contains(id.position());
+            let candidates = organisations
+                .all
+                .iter()
+                .flat_map(|owner| owner.nodes.iter().map(move |(id, _)| (votes(&owner), *id)));
+            if let Some((_, new)) = candidates.filter(|(_, id)| is_free(id)).min() {
+                let request = Request::Class(catalog.title(set), ClassChange::Replace(old, new));
+                self.submit(
+                    &self.observe().await?,
+                    request,
+                    Options { accept_data_loss: true, ..Options::default() },
+                )
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
     /// A new client gets its rules before it may connect.
     async fn change_clients(
         &self,
@@ -262,7 +294,10 @@ impl Execution<'_> {
             let request = match (leavers.pop(), joiner) {
                 (None, None) => return Ok(()),
                 (Some(old), Some(new)) => Request::Replace(old, new),
-                (Some(old), None) => Request::Remove(old),
+                (Some(old), None) => {
+                    self.keep_classes_whole(old, &organisations).await?;
+                    Request::Remove(old)
+                }
                 (None, Some(new)) => Request::Add(new, MemberRole::Voter),
             };
             count = count + usize::from(matches!(request, Request::Add(..)))

@@ -147,3 +147,26 @@ impl Proof {
         Ok(Proven { reply, signers: signers.iter().map(|position| members.id_at(position)).collect() })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::organisations::Proposal;
+    use crate::organisations::founding::Founding;
+    use quorate_core::base::hex::to_hex;
+
+    /// Auditors keep these files, so every later release must read them.
+    #[test]
+    fn a_stored_founding_document_proposal_and_proof_stay_valid() {
+        let founding = Founding::parse(include_str!("fixture/founding.toml")).unwrap();
+        assert_eq!(
+            to_hex(&founding.hash()),
+            "78493416f85db5832ddca8bc550ba9f07d06704c4b609249675bff1859d94742"
+        );
+        let signers =
+            Proposal::parse(&include_str!("fixture/admit.toml").replace('\n', "\r\n")).unwrap().signers();
+        assert_eq!(signers, Vec::from_iter(founding.organisations[..3].iter().map(|it| it.key)));
+        let proof: Proof = serde_json::from_str(include_str!("fixture/price.json")).unwrap();
+        assert_eq!(proof.verify(founding.cluster(), founding.members()).unwrap().reply, b"$2\r\n42\r\n");
+    }
+}

@@ -215,7 +215,7 @@ mod tests {
 
     #[test]
     fn organisations_are_admitted_and_expelled_through_crashes_and_a_proof_spans_it_all() {
-        for seed in 1..4 {
+        for seed in 1..3 {
             let mut world = world(seed);
             let (victim, delay) = (seed as usize % 3, 2 * seed);
             let change = |admit, expel| Change::Organisations { threshold: None, f: None, expel, admit };

@@ -54,9 +54,11 @@ pub(super) async fn answer(access: &GroupAccess, request: &Request) -> Answer {
         request.parameter("by").and_then(|id| id.parse().ok()).map(NodeId),
         access.directory.config().node.id,
     );
-    for group in
-        ids.iter().filter_map(|id| groups.all.get(id)).filter(|group| group.is_member || leader.is_none())
-    {
+    let wanted =
+        ids.iter().filter_map(|id| groups.all.get(id)).filter(|group| group.is_member || leader.is_none());
+    let wanted =
+        wanted.map(async |group| (leader.is_none() || catch_up(access, group.id).await).then_some(group));
+    for group in env::join_all(wanted).await.into_iter().flatten() {
         let is_check = leader.is_some_and(|leader| leader != node);
         let fresh = Copying { group: group.id.0, resize: resize.to.start, is_check, ..Copying::default() };
         let running = lock(copies).contains_key(&group.id);
@@ -79,6 +81,13 @@ pub(super) async fn answer(access: &GroupAccess, request: &Request) -> Answer {
         resize.to.clone().filter_map(|id| groups.all.get(&GroupId(id))).flat_map(received).collect();
     let copies = lock(copies).values().cloned().collect();
     Ok(Response::json(200, &serde_json::json!(Report { node: node.0, has_paused, copies, imported })))
+}
+
+/// Returns whether this node's replica has applied all that was committed before. The marker of a copy in lockstep is no
+/// secret, so a faulty node could have put it into the log while an earlier attempt had frozen the group.
+async fn catch_up(access: &GroupAccess, group: GroupId) -> bool {
+    let call = Call { group, batch: Marker(env::random_bytes()).batch(), is_write: true };
+    send(access.caller.clone(), call, CALL_WAIT).await.is_ok()
 }
 
 /// Installs the fences that the catalog prescribes for these groups.
