@@ -1,4 +1,4 @@
-#!/bin/bash
+#!/usr/bin/env bash
 # deploy.py runs each paragraph before the block of docs/operating/organisations.md that has the words in its heading.
 # The page sets these variables, and its shell exits at the first failure.
 # shellcheck disable=SC2154
