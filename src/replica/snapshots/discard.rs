@@ -11,6 +11,7 @@
 //! ```
 
 use super::Core;
+use super::requests::Retry;
 use crate::events::Event;
 use crate::groups::{Directory, Group};
 use crate::snapshot_files::fences::Mark;
@@ -37,9 +38,10 @@ impl Core {
         let (core, Some(directory)) = (self.clone(), self.directory.clone()) else { return };
         let Some(files) = self.segments.as_ref().map(|segments| segments.files.clone()) else { return };
         env::detach(async move {
-            let mut before = SortedMap::new();
+            let (mut before, mut retry) = (SortedMap::new(), Retry::default());
             loop {
                 env::sleep(PERIOD).await;
+                core.retry_failed(&directory, &mut retry);
                 let groups = directory.latest();
                 let hosted = groups.hosted(core.shard).filter(|_| directory.storage().disk.is_short());
                 let written = files.values.counters.written_bytes.get();

@@ -280,6 +280,17 @@ impl SnapshotManager {
     }
 }
 
+/// The group that the status's error about snapshots names.
+fn failed_group(error: &str) -> GroupId {
+    let named = || error.strip_prefix("group ")?.split_once(':')?.0.parse().ok();
+    named().map_or(GROUP_ONE, GroupId)
+}
+
+/// The status shows the node's last failure until the group that it names succeeds.
+fn clear_failure(status: &Status, group: GroupId) {
+    status.update(|facts| drop(facts.snapshot.error.take_if(|error| failed_group(error) == group)));
+}
+
 /// The state that all tasks of the snapshot manager share.
 struct Core {
     options: Options,
@@ -361,7 +372,7 @@ impl Core {
         self.installs.forget(group);
         self.forget_comparisons(group);
         self.counts.retire(group);
-        self.clear_failure(group);
+        clear_failure(&self.status, group);
         self.fail_waiters(group, "the group was dropped");
         self.delete_export(group).await;
         let extras = [
@@ -501,7 +512,7 @@ impl Core {
             group.snapshot.slot.set(id.slot.0);
             group.snapshot.bytes.set(bytes);
         }
-        self.clear_failure(id.group);
+        clear_failure(&self.status, id.group);
         self.note_base(id.group);
         if let Some(replaced) = in_use {
             // If this fails, so do the reads, and the follower starts again.
@@ -558,14 +569,6 @@ impl Core {
             if id.group == GROUP_ONE { why.to_string() } else { format!("group {}: {why}", id.group) };
         self.status.update(|facts| facts.snapshot.error = Some(error));
         self.emit(id.group, Event::SnapshotFailed { slot: id.slot.0, why: why.to_string() });
-    }
-
-    /// The status shows the node's last failure until the group that it names succeeds.
-    fn clear_failure(&self, group: GroupId) {
-        let named = |error: &str| error.strip_prefix("group ")?.split_once(':')?.0.parse().ok().map(GroupId);
-        self.status.update(|facts| {
-            drop(facts.snapshot.error.take_if(|error| named(error).unwrap_or(GROUP_ONE) == group))
-        });
     }
 
     fn disk_error(&self, group: GroupId, operation: &'static str, error: &io::Error) {

@@ -3,8 +3,9 @@
 //! A group that schedules its own snapshots simply takes one. Where the protocol schedules them, the store writes an *export* instead: a
 //! temporary snapshot that the protocol does not learn of. Repairs use exports too.
 
-use super::Core;
 use super::source::Volume;
+use super::{Core, clear_failure, failed_group};
+use crate::groups::Directory;
 use crate::status::snapshot_requests::{Callback, REQUESTS_MAX, too_many};
 use crate::sync::env;
 use quorate_core::base::{GroupId, Slot, SortedMap};
@@ -37,7 +38,27 @@ pub(super) struct Waiters {
     exports: RefCell<SortedMap<GroupId, (Rc<Volume>, Instant)>>,
 }
 
+/// The calls of `retry_failed` since a snapshot has failed.
+#[derive(Default)]
+pub(super) struct Retry(u32);
+
 impl Core {
+    /// Repeats a snapshot that has failed, with growing pauses, unless the disk is still full. An idle group would take
+    /// no other, and the node's warning would stay.
+    pub(super) fn retry_failed(&self, directory: &Directory, Retry(calls): &mut Retry) {
+        const PAUSE_MAX: u32 = 128;
+        let failed = self.status.facts().snapshot.error.as_deref().map(failed_group);
+        let is_own = |group: &GroupId| directory.shard_of(*group) == self.shard;
+        let failed = failed.filter(|it| is_own(it) && !directory.storage().disk.is_short());
+        *calls = if failed.is_some() { calls.wrapping_add(1) } else { 0 };
+        if let Some(group) = failed.filter(|_| calls.is_power_of_two() || calls.is_multiple_of(PAUSE_MAX)) {
+            let status = self.status.clone();
+            let done =
+                move |outcome: Result<_, _>| outcome.into_iter().for_each(|_| clear_failure(&status, group));
+            self.status.snapshots.request(group, Box::new(done));
+        }
+    }
+
     pub(super) async fn take_requests(&self) {
         for (group, done) in self.status.snapshots.take(self.shard) {
             if self.group(group).is_none_or(|group| !group.is_member) {
