@@ -216,6 +216,13 @@ impl Selector {
             .filter(move |(_, granted)| granted & access == access)
             .map(|(pattern, _)| &pattern[..])
     }
+    /// The prefix of the first pattern for writes, if that is all the pattern says, and no rule looks at an argument.
+    pub fn plain_write_prefix(&self) -> Option<&[u8]> {
+        let prefix = self.patterns(WRITE).next()?.strip_suffix(b"*")?;
+        let is_plain = !prefix.is_empty() && !prefix.iter().any(|byte| b"*?[\\".contains(byte));
+        (is_plain && !self.has_all_keys() && self.commands.iter().all(|rule| rule.first.is_none()))
+            .then_some(prefix)
+    }
     pub(crate) fn allows_key(&self, key: &[u8], access: u8, budget: &Budget) -> bool {
         let key = crate::database::name(key);
         budget.take(1 + self.keys.len()) && self.patterns(access).any(|pattern| budget.matches(pattern, key))

@@ -125,11 +125,7 @@ fn needs_general_path(state: &State) -> bool {
         // The loop over the batch keeps this up to date.
         edits: _,
     } = entry;
-    access.scope.is_some()
-        || access.author.is_some()
-        || search.is_charged
-        || eviction.follows_use
-        || routing.has_fences()
+    access.scope.is_some() || search.is_charged || eviction.follows_use || routing.has_fences()
 }
 
 /// The fast path for a `SET` without options. It has the same effect as `execute`, and returns false without
@@ -147,6 +143,9 @@ pub(crate) fn execute_plain_set(
     let mut args = command.args();
     let (Some(key), Some(value), None) = (args.next(), args.next(), args.next()) else { return false };
     if needs_general_path(state) || is_hidden(key) || is_reference(value) || state.is_full_for(command) {
+        return false;
+    }
+    if !author::admit_plain_set(state, key) {
         return false;
     }
     let place = state.table.place(key);

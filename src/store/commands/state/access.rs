@@ -3,6 +3,7 @@
 use super::State;
 use super::quota::MemoryQuota;
 use crate::table::record::Record;
+use quorate_core::base::{NodeId, SortedMap};
 use quorate_resp::acl::{Budget, Listener, User, decode_list, decode_number};
 use std::sync::Arc;
 
@@ -19,6 +20,8 @@ pub(crate) struct Access {
     pub is_guarded: bool,
     /// What zero trust allows the entry's submitter to change. `None` if any write is allowed.
     pub author: Option<Author>,
+    /// The rules that each native client had at its last entry, so that they need not be parsed again.
+    pub clients: SortedMap<NodeId, Arc<Client>>,
 }
 
 /// The kind of submitter of the running entry under zero trust. A node may only read, and a native client may
@@ -27,7 +30,17 @@ pub(crate) enum Author {
     Node,
     /// A native client in a group that does not know its rules.
     Unknown,
-    Client(Box<User>),
+    Client(Arc<Client>),
+}
+
+/// The rules of a native client.
+pub(crate) struct Client {
+    /// The rules as the group stores them, by which unchanged ones are recognized.
+    pub encoded: Vec<u8>,
+    pub user: User,
+    /// A prefix under which the client may `SET` any key, and the steps of checking the prefix itself. Each further byte
+    /// of a key takes one more.
+    pub plain_set: Option<(Vec<u8>, u64)>,
 }
 
 /// A user's access rules, which a `SCOPE` command applies to the next command of its batch.
