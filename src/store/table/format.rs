@@ -259,8 +259,8 @@ fn record(out: &mut impl BufMut, record: &Record, form: Form, storage: &mut Stor
             collection.encode(out);
         }
         Some(View::Page(page)) => {
-            out.put_u32_le(page.node.encoded_len() as u32);
-            page.node.encode(out);
+            out.put_u32_le(page.node().encoded_len() as u32);
+            page.node().encode(out);
         }
         Some(View::Hash(fields) | View::Object(_, fields)) => fields.encode(out),
     }

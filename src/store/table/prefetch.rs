@@ -287,7 +287,7 @@ pub(crate) fn contents<'r>(records: impl Iterator<Item = &'r Record> + Clone) {
         match view {
             View::Hash(fields) | View::Object(_, fields) => Lines::of(fields.items()).prefetch(),
             View::Collection(collection) => Lines::of(&collection.roots[..]).prefetch(),
-            View::Page(page) => page.node.prefetch_first(),
+            View::Page(page) => page.node().prefetch_first(),
             View::String(_) => {}
         }
     }

@@ -106,7 +106,7 @@ pub(crate) fn copy(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
             state.table.drop_step(2 * fields.len());
         }
         if level::V6 <= state.level {
-            // The copy reuses the memory of deleted collections while that is still in the processor's cache.
+            // A batch of copies and deletions must not pile up the pages of the deleted collections.
             pages::step(&mut state.table);
         }
         pages::copy(&mut state.table, &mut record);

@@ -59,6 +59,8 @@ pub(super) struct Budget {
     /// The memory in use at the last charge. `live` is the memory in use after the last collection.
     used: Cell<usize>,
     live: Cell<usize>,
+    /// Whether `charge` alone enforces the limits at the moment. `None` below feature level 6, where it never does.
+    is_lifted: Option<Cell<bool>>,
 }
 
 impl Budget {
@@ -72,6 +74,7 @@ impl Budget {
             baseline: Cell::new(0),
             used: Cell::new(0),
             live: Cell::new(0),
+            is_lifted: (level::V6 <= level).then(Cell::default),
         }
     }
     pub fn is_metered(&self) -> bool {
@@ -80,7 +83,7 @@ impl Budget {
     /// Starts the meter, with the remaining steps as its limit.
     pub fn start_meter(&self) {
         if let Some(meter) = &self.meter {
-            meter.start(self.steps_left() as u32);
+            meter.start(if self.is_lifted() { u32::MAX } else { self.steps_left() as u32 });
         }
     }
     /// Adds the steps that the interpreter has used.
@@ -95,6 +98,18 @@ impl Budget {
     }
     pub fn limit_memory(&self, lua: &Lua) -> mlua::Result<()> {
         lua.set_memory_limit(self.baseline.get() + MEMORY_BYTES_MAX).map(drop)
+    }
+    fn is_lifted(&self) -> bool {
+        self.is_lifted.as_ref().is_some_and(Cell::get)
+    }
+    /// Runs a native function without Lua's own limits, under which `mlua` makes a protected call for each operation. The
+    /// function must charge for each value, so it overshoots a limit by one at most.
+    pub fn lifted<R>(&self, lua: &Lua, body: impl FnOnce() -> mlua::Result<R>) -> mlua::Result<R> {
+        let Some(is_lifted) = &self.is_lifted else { return body() };
+        is_lifted.set(true);
+        let result = self.add(0).and_then(|()| lua.set_memory_limit(0)).and_then(|_| body());
+        is_lifted.set(false);
+        self.limit_memory(lua).and_then(|()| self.add(0)).and(result)
     }
     /// The steps so far, up to the limit.
     pub fn steps(&self) -> u64 {
@@ -147,6 +162,9 @@ impl Budget {
             self.live.set(in_use());
             self.used.set(in_use());
             self.add((in_use() / STEP_BYTES) as u64)?;
+            if self.is_lifted() && MEMORY_BYTES_MAX < in_use() {
+                return Err(out_of_memory());
+            }
         }
         Ok(())
     }

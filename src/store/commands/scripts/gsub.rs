@@ -5,7 +5,7 @@
 //! through a native function.
 
 use super::budget::{Budget, MEMORY_BYTES_MAX, STEP_BYTES, out_of_memory};
-use super::natives::{NATIVE_STEPS, native, new_string};
+use super::natives::{NATIVE_STEPS, bulk_native, new_string};
 use super::pattern::{Capture, Failure, Matcher};
 use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
 use std::ops::Range;
@@ -27,16 +27,16 @@ impl From<mlua::Error> for Error {
 
 pub(super) fn add(lua: &Lua) -> mlua::Result<()> {
     let natives = (
-        native(lua, |lua, budget, (text, pattern, template): (LuaString, LuaString, LuaString)| {
+        bulk_native(lua, |lua, budget, (text, pattern, template): (LuaString, LuaString, LuaString)| {
             returned(
                 lua,
                 substitute(lua, budget, &text.as_bytes(), &pattern.as_bytes(), &template.as_bytes()),
             )
         })?,
-        native(lua, |lua, budget, (text, pattern): (LuaString, LuaString)| {
+        bulk_native(lua, |lua, budget, (text, pattern): (LuaString, LuaString)| {
             returned(lua, matches(lua, budget, &text.as_bytes(), &pattern.as_bytes()))
         })?,
-        native(lua, |lua, budget, (text, bounds, values): (LuaString, LuaString, Table)| {
+        bulk_native(lua, |lua, budget, (text, bounds, values): (LuaString, LuaString, Table)| {
             splice(lua, budget, &text.as_bytes(), &bounds.as_bytes(), &values)
         })?,
     );

@@ -152,8 +152,9 @@ impl Interpreter {
             .set_mode(ChunkMode::Binary);
         let sandbox = sandbox.into_function().expect("the sandbox loads");
         let natives = natives::all(&lua).expect("there is no memory limit yet");
+        let stock_sort = globals.stock_sort(&lua).expect("there is no memory limit yet");
         let main = sandbox.call(natives.clone()).expect("the sandbox runs");
-        globals.add(&lua).expect("there is no memory limit yet");
+        globals.add(&lua, stock_sort).expect("there is no memory limit yet");
         let restore_point = budget.is_metered().then(|| {
             // Create these globals now, because a run that adds them could resize the table, which cannot be
             // undone.

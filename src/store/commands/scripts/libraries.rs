@@ -1,8 +1,8 @@
 //! Redis's libraries `bit`, `cmsgpack` and `struct`, from feature level 4 on. `libraries.lua` is their Lua side.
 
-use super::natives::{NATIVE_STEPS, catchable, native};
+use super::natives::{NATIVE_STEPS, bulk_native, catchable, native};
 use super::{gsub, msgpack, structs};
-use mlua::{Lua, LuaString, Table};
+use mlua::{Function, Lua, LuaString, Table};
 use quorate_core::base::level;
 
 /// The optional globals of a script. It gets only those that its text mentions, so that other scripts start no
@@ -13,11 +13,12 @@ pub(super) struct Globals {
     /// Whether `server` is another name of `redis`, as in Valkey.
     has_server: bool,
     has_native_gsub: bool,
+    has_plain_sort: bool,
 }
 
 impl Globals {
     /// The number of values of `index`.
-    pub const COUNT: usize = 8;
+    pub const COUNT: usize = 16;
 
     pub fn of(script: &[u8], level: u64) -> Globals {
         let names = |name: &str| memchr::memmem::find(script, name.as_bytes()).is_some();
@@ -25,6 +26,7 @@ impl Globals {
             has_libraries: level::V4 <= level && ["bit", "cmsgpack", "struct"].into_iter().any(names),
             has_server: level::V6 <= level && names("server"),
             has_native_gsub: level::V6 <= level && names("gsub"),
+            has_plain_sort: level::V6 <= level && names("sort"),
         }
     }
 
@@ -32,9 +34,18 @@ impl Globals {
         usize::from(self.has_libraries)
             | usize::from(self.has_server) << 1
             | usize::from(self.has_native_gsub) << 2
+            | usize::from(self.has_plain_sort) << 3
     }
 
-    pub fn add(self, lua: &Lua) -> mlua::Result<()> {
+    /// Lua's own `table.sort`, if `add` needs it. The sandbox replaces it.
+    pub fn stock_sort(self, lua: &Lua) -> mlua::Result<Option<Function>> {
+        self.has_plain_sort.then(|| lua.globals().raw_get::<Table>("table")?.raw_get("sort")).transpose()
+    }
+
+    pub fn add(self, lua: &Lua, stock_sort: Option<Function>) -> mlua::Result<()> {
+        if let Some(sort) = stock_sort {
+            lua.load(include_str!("sort.lua")).set_name("=sandbox").call::<()>(sort)?;
+        }
         if self.has_server {
             lua.globals().raw_set("server", lua.globals().raw_get::<Table>("redis")?)?;
         }
@@ -50,10 +61,10 @@ fn add_libraries(lua: &Lua) -> mlua::Result<()> {
         native(lua, |lua, budget, (name, x, y): (LuaString, f64, f64)| {
             budget.charge(lua, NATIVE_STEPS).map(|()| bitwise(&name.as_bytes(), x, y))
         })?,
-        native(lua, |lua, budget, (values, count): (Table, usize)| {
+        bulk_native(lua, |lua, budget, (values, count): (Table, usize)| {
             catchable(lua, msgpack::pack(lua, budget, &values, count))
         })?,
-        native(lua, |lua, budget, (bytes, limit, offset): (LuaString, f64, f64)| {
+        bulk_native(lua, |lua, budget, (bytes, limit, offset): (LuaString, f64, f64)| {
             catchable(lua, msgpack::unpack(lua, budget, &bytes.as_bytes(), limit, offset))
         })?,
         native(lua, |lua, budget, (format, values): (LuaString, Table)| {

@@ -55,6 +55,14 @@ pub(super) fn native<A: FromLuaMulti, R: IntoLuaMulti>(
     lua.create_function(move |lua, arguments| BUDGET.with(|budget| body(lua, budget, arguments)))
 }
 
+/// Like `native`, for a function that converts many values.
+pub(super) fn bulk_native<A: FromLuaMulti, R: IntoLuaMulti>(
+    lua: &Lua,
+    body: impl Fn(&Lua, &Budget, A) -> mlua::Result<R> + 'static,
+) -> mlua::Result<Function> {
+    native(lua, move |lua, budget, arguments| budget.lifted(lua, || body(lua, budget, arguments)))
+}
+
 /// Creates the native functions, in the order in which `sandbox.lua` takes them as arguments.
 pub(super) fn all(lua: &Lua) -> mlua::Result<MultiValue> {
     let charge = native(lua, |lua, budget, (steps, text): (f64, Option<LuaString>)| {
@@ -69,7 +77,7 @@ pub(super) fn all(lua: &Lua) -> mlua::Result<MultiValue> {
         }
         budget.charge(lua, NATIVE_STEPS.saturating_add(steps as u64))
     })?;
-    let call = native(lua, |lua, budget, (words, count)| {
+    let call = bulk_native(lua, |lua, budget, (words, count)| {
         HOST.with(|mut host| {
             Unreadable::catch(|| call(lua, budget, &mut host, &words, count)).unwrap_or_else(|value| {
                 host.run.unreadable = Some(value);
@@ -96,7 +104,7 @@ pub(super) fn all(lua: &Lua) -> mlua::Result<MultiValue> {
         Ok(sha1(&text.as_bytes()))
     })?;
     let find = native(lua, find)?;
-    let join = native(lua, join)?;
+    let join = bulk_native(lua, join)?;
     let repeat = native(lua, |lua, budget, (text, count): (LuaString, f64)| {
         let (text, count) = (text.as_bytes(), count as usize);
         if MEMORY_BYTES_MAX < text.len().saturating_mul(count) {
@@ -104,8 +112,9 @@ pub(super) fn all(lua: &Lua) -> mlua::Result<MultiValue> {
         }
         new_string(lua, budget, &text.repeat(count))
     })?;
-    let encode = native(lua, |lua, budget, value: Value| catchable(lua, cjson::encode(lua, budget, &value)))?;
-    let decode = native(lua, |lua, budget, text: LuaString| {
+    let encode =
+        bulk_native(lua, |lua, budget, value: Value| catchable(lua, cjson::encode(lua, budget, &value)))?;
+    let decode = bulk_native(lua, |lua, budget, text: LuaString| {
         catchable(lua, cjson::decode(lua, budget, &text.as_bytes()))
     })?;
     let line = lua.create_function(|lua, ()| {
@@ -244,9 +253,10 @@ fn join(
             budget.charge_metered(NATIVE_STEPS as usize + out.len() / STEP_BYTES)?;
             return (Value::Nil, index).into_lua_multi(lua);
         };
-        let pieces = [&text.as_bytes()[..], if index < last { &separator[..] } else { &[] }].concat();
-        budget.charge(lua, 8 + pieces.len() as u64 / 64)?;
-        out.extend(pieces);
+        let text = text.as_bytes();
+        let pieces = [&text[..], if index < last { &separator[..] } else { &[] }];
+        budget.charge(lua, 8 + (pieces[0].len() + pieces[1].len()) as u64 / 64)?;
+        pieces.iter().for_each(|piece| out.extend_from_slice(piece));
         if MEMORY_BYTES_MAX < out.len() {
             return Err(out_of_memory());
         }

@@ -32,6 +32,7 @@ use std::ops::Range;
 /// A copy of an element or a value takes this much memory in addition to its bytes. That is also an upper bound
 /// of what a list accounts for it.
 const COPY_BYTES: u64 = 40;
+const RESERVED_MAX: usize = 1 << 16;
 const CURE: &str = "sort fewer elements, or keep them in a sorted set";
 
 #[derive(Clone, Copy)]
@@ -157,7 +158,8 @@ impl<'a> Options<'a> {
             span.is_reversed = self.is_descending;
             span.ranks = if span.is_reversed { len - end..len - start } else { start..end };
         }
-        let (mut elements, mut bytes, level) = (Members::default(), 0, state.level);
+        let (mut elements, mut bytes, level) =
+            (Members::with_capacity(span.ranks.len().min(RESERVED_MAX)), 0, state.level);
         pass::scan(state, Subject::Key(key), span, |reader, entry| {
             let element = if kind == Type::List {
                 Value::of(entry.value, level)

@@ -259,7 +259,7 @@ impl Index {
             }
             View::Hash(fields) | View::Object(_, fields) => self.count_values(fields.references(), change),
             View::Collection(collection) => self.count_values(collection.references(), change),
-            View::Page(page) => self.count_values(page.node.references(), change),
+            View::Page(page) => self.count_values(page.node().references(), change),
         }
     }
 

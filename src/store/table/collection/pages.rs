@@ -15,6 +15,7 @@ use crate::table::record::{RECORD_OVERHEAD, Record, View};
 use crate::table::{Place, Table};
 use bytes::Buf;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The first byte of a page's record in snapshots.
 pub(crate) const KIND: u8 = 7;
@@ -28,16 +29,53 @@ const FREED_PER_STEP: usize = 256;
 #[derive(Clone)]
 pub(crate) struct Page {
     key: [u8; KEY_BYTES],
-    pub node: Node,
+    contents: Contents,
+}
+
+/// Only the pages of a collection that was copied pay for the extra pointer, and only until they change.
+#[derive(Clone)]
+enum Contents {
+    Own(Node),
+    Shared(Arc<Node>),
 }
 
 impl Page {
     pub fn key(&self) -> &[u8] {
         &self.key
     }
+    #[inline(always)]
+    pub fn node(&self) -> &Node {
+        match &self.contents {
+            Contents::Own(node) => node,
+            Contents::Shared(node) => node,
+        }
+    }
+    #[inline(always)]
+    pub fn node_mut(&mut self) -> &mut Node {
+        if let Contents::Shared(_) = self.contents {
+            self.unshare();
+        }
+        let Contents::Own(node) = &mut self.contents else { unreachable!("it is no longer shared") };
+        node
+    }
+    #[cold]
+    fn unshare(&mut self) {
+        if let Contents::Shared(node) = std::mem::replace(&mut self.contents, Contents::Own(Node::default()))
+        {
+            self.contents = Contents::Own(Arc::unwrap_or_clone(node));
+        }
+    }
+    /// A page with another key that shares this one's node. Each counts the node's memory, because either may come to
+    /// need a copy.
+    pub fn share(&mut self, key: [u8; KEY_BYTES]) -> Page {
+        if let Contents::Own(node) = &mut self.contents {
+            self.contents = Contents::Shared(Arc::new(std::mem::take(node)));
+        }
+        Page { key, contents: self.contents.clone() }
+    }
     /// `None` for a key or bytes that no page can have.
     pub fn decode(key: &[u8], mut bytes: &[u8]) -> Option<Page> {
-        let page = Page { key: key.try_into().ok()?, node: Node::decode(&mut bytes)? };
+        let page = Page { key: key.try_into().ok()?, contents: Contents::Own(Node::decode(&mut bytes)?) };
         (bytes.is_empty() && numbers_of(key).is_some()).then_some(page)
     }
 }
@@ -94,13 +132,13 @@ impl Address {
     /// The leaf at this address and the key's index in it, if the page still exists and holds the key.
     pub fn find<'t>(&self, table: &'t Table, key: Key<'_>) -> Option<(&'t Node, usize)> {
         match table.find(self.place, &self.key)?.view() {
-            View::Page(Page { node, .. }) if node.is_leaf() => Some((node, node.search(key).ok()?)),
+            View::Page(page) if page.node().is_leaf() => Some((page.node(), page.node().search(key).ok()?)),
             _ => None,
         }
     }
     pub fn node<'t>(&self, table: &'t Table) -> &'t Node {
         match table.find(self.place, &self.key).map(Record::view) {
-            Some(View::Page(page)) => &page.node,
+            Some(View::Page(page)) => page.node(),
             _ => unreachable!("a branch lists only pages that exist"),
         }
     }
@@ -109,10 +147,7 @@ impl Address {
         table.peek(self.place, &self.key).expect("a branch lists only pages that exist")
     }
     pub fn insert(&self, table: &mut Table, node: Node) {
-        self.put(table, self.record(node));
-    }
-    fn record(&self, node: Node) -> Record {
-        Record::page(self.place.mark, Page { key: self.key, node })
+        self.put(table, Record::page(self.place.mark, Page { key: self.key, contents: Contents::Own(node) }));
     }
     fn put(&self, table: &mut Table, record: Record) {
         // Remove any record with this key first, because below feature level 3 a client could write any key.
@@ -243,16 +278,17 @@ fn free(table: &mut Table, count: usize) {
     }
 }
 
-/// Gives the clone of a record its own copy of the pages. The caller must put the record into the table.
+/// Gives the clone of a record its own pages, which share their nodes with the original's. The caller must put the record into the table.
 pub(crate) fn copy(table: &mut Table, record: &mut Record) {
     let Some(collection) = record.collection_mut().filter(|collection| collection.id != 0) else { return };
     let (from, to) = (collection.id, table.pages().unused_id());
     for number in table.pages().numbers(from).collect::<Vec<_>>() {
         let (source, target) = (Address::new(table, from, number), Address::new(table, to, number));
-        let page = source.peek(table);
+        let page = table.buckets.find_mut(source.place, |record| record.key() == source.key);
+        let page = page.expect("the index lists only pages that exist");
         let copy = match page.digest().filter(|_| page.is_cold()) {
             Some(digest) => page.stub(target.place.mark, &target.key, digest),
-            None => target.record(source.node(table).clone()),
+            None => Record::page(target.place.mark, page.page_mut().expect("it is a page").share(target.key)),
         };
         target.put(table, copy);
         table.relieve();

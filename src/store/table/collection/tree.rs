@@ -109,7 +109,7 @@ impl<'a> Tree<'a> {
     pub fn prefetch_in(self, leaves: &[Hint], orders: &[u64]) -> (Group<u64>, Upcoming) {
         prefetch::records(self.table, &leaves.iter().map(|leaf| leaf.place).collect::<Group<_>>());
         let node = |leaf: &Hint| match self.table.search(leaf.place).next().and_then(Record::cached_view) {
-            Some(View::Page(page)) if page.node.is_leaf() => &page.node,
+            Some(View::Page(page)) if page.node().is_leaf() => page.node(),
             _ => &EMPTY,
         };
         let nodes: Group<&Node> = leaves.iter().map(node).collect();

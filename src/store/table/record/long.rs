@@ -93,7 +93,9 @@ impl Other {
                     && !is_hidden(key)
             }
             Other::Page(page) => {
-                page.node.is_leaf() && is_long_length(page.node.encoded_len()) && !page.node.has_references()
+                page.node().is_leaf()
+                    && is_long_length(page.node().encoded_len())
+                    && !page.node().has_references()
             }
         }
     }
@@ -170,7 +172,7 @@ impl Record {
                 (fields.encoded_len(), longest.unwrap_or(0))
             }
             View::Collection(collection) => (collection.encoded_len(), collection.longest()),
-            View::Page(page) => (page.node.encoded_len(), 0),
+            View::Page(page) => (page.node().encoded_len(), 0),
         };
         Summary {
             kind: self.kind(),
@@ -191,7 +193,7 @@ impl Record {
             View::String(value) => return Some(value),
             View::Hash(fields) | View::Object(_, fields) => fields.encode(out),
             View::Collection(collection) => collection.encode(out),
-            View::Page(page) => page.node.encode(out),
+            View::Page(page) => page.node().encode(out),
         }
         None
     }

@@ -410,7 +410,7 @@ impl Record {
             View::String(value) => value.len() as u64,
             View::Hash(fields) | View::Object(_, fields) => fields.weight(),
             View::Collection(collection) => collection.encoded_len() as u64,
-            View::Page(page) => return pages::weight(&page.node),
+            View::Page(page) => return pages::weight(page.node()),
         };
         self.key().len() as u64 + value + RECORD_OVERHEAD
     }
@@ -431,7 +431,9 @@ impl Record {
             Other::Collection(key, it) => {
                 (block(key.len()) + it.allocated_bytes(), key.len() + it.encoded_len())
             }
-            Other::Page(page) => (page.node.allocated_bytes(), page.key().len() + page.node.encoded_len()),
+            Other::Page(page) => {
+                (page.node().allocated_bytes(), page.key().len() + page.node().encoded_len())
+            }
         };
         (block(size_of_val(&**other)) + blocks) as i64 - (logical + ROUNDING_BYTES) as i64
     }
@@ -527,9 +529,12 @@ impl Record {
     pub fn collection_mut(&mut self) -> Option<&mut Collection> {
         if let Other::Collection(_, collection) = self.other_mut()? { Some(collection) } else { None }
     }
+    pub(super) fn page_mut(&mut self) -> Option<&mut Page> {
+        if let Other::Page(page) = self.other_mut()? { Some(page) } else { None }
+    }
     /// The node of a page.
     pub fn node_mut(&mut self) -> Option<&mut Node> {
-        if let Other::Page(page) = self.other_mut()? { Some(&mut page.node) } else { None }
+        self.page_mut().map(Page::node_mut)
     }
     /// The fields, if it consists of fields.
     pub fn into_fields(self) -> Option<Fields> {

@@ -58,13 +58,15 @@ impl Operation {
         }
     }
 
-    /// Fills `block`, which is all zeros, with the result's bytes from `start` on.
+    /// Fills `block` with the result's bytes from `start` on.
     fn fill(self, state: &mut State, first: &[u8], others: Args<'_>, start: usize, block: &mut [u8]) {
         use Operation::*;
         // The bits that several sources have.
         let mut repeated = vec![0; if self == One { block.len() } else { 0 }];
         if matches!(self, And | Or | Xor | One) {
             fold(state, first, start, block, |_, byte| byte);
+        } else if self != Not {
+            block.fill(0);
         }
         for key in others {
             match self {
@@ -139,7 +141,7 @@ pub(super) fn run(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
     let (mut result, mut large) =
         (Vec::with_capacity(if is_large { CHUNK_BYTES } else { len }), Builder::default());
     for start in (0..len).step_by(CHUNK_BYTES) {
-        let done = result.len();
+        let done = if is_large { 0 } else { start };
         result.resize(done + CHUNK_BYTES.min(len - start), 0);
         operation.fill(state, first, args.clone(), start, &mut result[done..]);
         if is_large {
@@ -147,14 +149,13 @@ pub(super) fn run(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
                 Some(_) => blob::patch(state, (place, destination), start, &result),
                 None => large.push(state, &result),
             }
-            result.clear();
             state.table.relieve();
         }
     }
     if let Some(reference) = reused {
         result = reference;
     } else if is_large || is_reference(&result) {
-        large.push(state, &result);
+        large.push(state, if is_large { &[] } else { &result });
         large.parts.iter().take(1).for_each(|part| state.entry.edits.note_new(part.chunk));
         result = large.finish(state);
     }

@@ -39,6 +39,10 @@ pub(crate) struct Members {
 }
 
 impl Members {
+    /// Has space for so many short members.
+    pub fn with_capacity(count: usize) -> Members {
+        Members { names: Vec::with_capacity(16 * count), items: Vec::with_capacity(count) }
+    }
     pub fn push(&mut self, name: &[u8], score: f64) {
         self.items.push((self.names.len()..self.names.len() + name.len(), score));
         self.names.extend_from_slice(name);
