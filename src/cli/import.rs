@@ -59,7 +59,7 @@ pub(crate) struct ImportArgs {
 pub(crate) struct ClusterArgs {
     /// Any node's configuration file, which gives addresses, TLS and the password
     #[arg(long, short, env = "QUORATE_CONFIG", value_name = "FILE", required_unless_present = "to")]
-    config: Option<PathBuf>,
+    pub config: Option<PathBuf>,
     /// Write to this node or `quorate client` [default: the members in --config]
     #[arg(long, value_name = "URL")]
     to: Option<String>,

@@ -11,6 +11,8 @@ use crate::export::{Selection, convert_class};
 use crate::import::{self, ClusterArgs};
 use crate::output::Output;
 use clap::Args;
+use quorate_catalog::Catalog;
+use quorate_control::backup::continuous::{Anchor, Verification};
 use quorate_control::backup::{Manifest, show_time};
 use quorate_import::target::Target;
 use quorate_runtime::config::units;
@@ -54,12 +56,22 @@ pub(crate) fn run(args: &ClassArgs, output: Output) -> Result<(), Failure> {
 
 impl ClassArgs {
     /// Opens the backup, and returns a file that has at least this class, and a directory for temporary
-    /// files.
-    fn open(&self, output: Output) -> Result<(Source, TempDir), Failure> {
+    /// files. Unless a flag says otherwise, the backup is checked against the cluster in `--config`. If that has zero trust
+    /// in its `catalog`, a backup without signatures is refused.
+    fn open(&self, catalog: Option<&Catalog>, output: Output) -> Result<(Source, TempDir), Failure> {
         let is_wanted = |manifest: &Manifest, group| {
             manifest.groups().any(|(id, class)| id == group && class.name == self.class)
         };
-        let mut source = self.source.open((self.moment, Path::new(".")), &is_wanted, output)?;
+        let config = self.cluster.config.as_deref().map(crate::settings::read).transpose()?;
+        let is_guarded = |catalog: &Catalog| catalog.policy().is_some() && catalog.has_byzantine_group();
+        let verification = self.source.keys.verification(match &config {
+            Some(config) if is_guarded(catalog.unwrap_or(&config.catalog())) => {
+                Verification::Required(Anchor::of(config))
+            }
+            config => Verification::WithZeroTrust(config.as_ref().map(Anchor::of)),
+        })?;
+        let mut source =
+            self.source.open((self.moment, &verification, Path::new(".")), &is_wanted, output)?;
         let scratch = source.scratch.take().map_or_else(|| self.source.scratch(Path::new(".")), Ok)?;
         Ok((source, scratch))
     }
@@ -78,7 +90,7 @@ fn copy(args: &ClassArgs, prefix: &str, output: Output) -> Result<(), Failure> {
         let cure = "choose another --prefix, or delete those keys";
         Err(Failure::usage(format!("the key \"{name}\" has that prefix; {cure}")))
     })?;
-    let (source, scratch) = args.open(output)?;
+    let (source, scratch) = args.open(None, output)?;
     let (reader, file) = (verify::open(&source.path)?, scratch.path().join("class.rdb"));
     let time = show_time(reader.header.started_ms);
     reader.header.manifest.serving_sets(&args.class)?;

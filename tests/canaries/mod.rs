@@ -89,8 +89,8 @@ fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
             };
             search(canary, 1..1 + typical * SEARCH_FACTOR, property, run)
         }
-        Finder::Scenario(name) => both(canary, || scenario::play(name)),
-        Finder::Directed(name, test) => both(canary, test).map_err(|why| format!("{name}: {why}")),
+        Finder::Scenario(name) => both(canary, name, || scenario::play(name)),
+        Finder::Directed(name, test) => both(canary, name, test).map_err(|why| format!("{name}: {why}")),
     }
 }
 
@@ -116,8 +116,14 @@ fn search(
 
 /// Runs `test` with the canary off, where it must pass, and with it on, where it must fail. Returns the first
 /// line of that failure.
-fn both(canary: Canary, test: impl Fn()) -> Result<String, String> {
-    match (violation::catch(&test), violation::catch(|| canary::with(canary, &test))) {
+fn both(canary: Canary, name: &'static str, test: impl Fn()) -> Result<String, String> {
+    // Some tests find several canaries, and need only one run without.
+    static TRIED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+    let is_first = TRIED.lock().unwrap().insert(name);
+    match (
+        if is_first { violation::catch(&test) } else { Ok(()) },
+        violation::catch(|| canary::with(canary, &test)),
+    ) {
         (Ok(()), Err(found)) => Ok(found.message.lines().next().unwrap_or_default().to_string()),
         (Ok(()), Ok(())) => Err("its finder passes".to_string()),
         (Err(found), _) => Err(format!("its finder fails without it: {found}")),

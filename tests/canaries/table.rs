@@ -190,6 +190,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::ProposalReplayed, directed!(organisations::unapproved_changes)),
     (Canary::ProposalOneSignatureShort, directed!(organisations::unapproved_changes)),
     (Canary::BackupWithoutBarrier, directed!(operations::backups_during_transfers)),
+    (Canary::BackupTrustsShipper, directed!(World::backup_from_a_lying_node)),
     (Canary::BackupTrustsSilence, directed!(World::backup_from_an_isolated_node)),
     (Canary::ForwardedWriteTrusted, directed!(operations::zero_trust)),
     (Canary::ResizeSkipsLastRound, directed!(operations::resizes_during_transfers)),

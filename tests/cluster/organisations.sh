@@ -48,6 +48,9 @@ sign user.toml bolt core dyno
 acme submit user.toml
 redis-cli -h c -p 7001 --tls --cacert core/ca.crt --user reader --pass a-long-password GET acme:price | grep 42
 
+# before quorate keygen --backup
+mkdir -m 777 /mnt/backup
+
 # before --expel dyno
 kill -STOP "$(cat d/srv/pid)"
 
@@ -60,6 +63,10 @@ fails 7 'but 3 must' acme submit late.toml
 fails 7 'cannot be used again' acme submit admit.toml
 
 # before the end
+fails 4 'only the organisation' acme backup checkpoint
+fails 2 'pass --founding' quorate restore --from /mnt/backup --identity backup.key --dir unchecked
+quorate inspect backup /mnt/backup --identity backup.key --founding founding.toml | tee out | grep 'intact, encrypted, signed'
+grep Warning out && exit 1
 verify() { quorate verify --founding founding.toml "$@"; }
 verify price.proof | grep '^  "42"'
 verify absent.proof | grep '^  0'
@@ -88,3 +95,4 @@ curl -sk -H "Authorization: Bearer $(acme trust token | sed -n 's/^b:7201 //p')"
 fails 4 'admin token' quorate ctl prove --to expelled.json --config dyno/node-4.toml --endpoints a:7201 GET acme:price
 quorate org found --threshold 3 --to other.toml acme/acme.org bolt/bolt.org core/core.org dyno/dyno.org
 fails 7 'is from cluster' quorate verify price.proof --founding other.toml
+fails 7 'too few nodes' quorate restore --from /mnt/backup --identity backup.key --founding other.toml --dir forged

@@ -6,7 +6,7 @@ use super::{count, verify, warning_lines};
 use crate::exit::Failure;
 use crate::output::Output;
 use clap::Args;
-use quorate_control::backup::continuous::Destination;
+use quorate_control::backup::continuous::{Destination, Verification};
 use quorate_control::backup::restore::Seeder;
 use quorate_control::backup::show_time;
 use quorate_control::offline::new_cluster::NewCluster;
@@ -35,11 +35,13 @@ pub(crate) struct NodeArgs {
     config: PathBuf,
 }
 
-/// The backup that all nodes must fetch: the old cluster's id, and the time to restore.
+/// The backup that all nodes must fetch: the old cluster's id, the time to restore, and whose signatures it needs.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Pending {
     pub cluster: String,
     pub moment: MomentArgs,
+    #[serde(default)]
+    pub verification: Verification,
 }
 
 impl Pending {
@@ -66,7 +68,7 @@ pub(crate) fn run(args: &NodeArgs, output: Output) -> Result<(), Failure> {
     let config = crate::settings::read(&args.config)?;
     let (data, node) = (config.node.dir.clone(), config.member_id());
     let (marker, unwritable) = (data.join(PENDING), |error| Failure::io(&data, "write in it", &error));
-    let Ok(Ok(Pending { cluster, moment })) =
+    let Ok(Ok(Pending { cluster, moment, verification })) =
         std::fs::read(&marker).map(|bytes| serde_json::from_slice(&bytes))
     else {
         let cure =
@@ -81,8 +83,12 @@ pub(crate) fn run(args: &NodeArgs, output: Output) -> Result<(), Failure> {
     remove_written(&data).map_err(unwritable)?;
     let seeder = Seeder::new(&config, &Sizes::NODE).only_for(config.node.id);
     let asked = if Destination::is_named_by(&args.source.from) { moment } else { MomentArgs::default() };
-    let source =
-        args.source.open((asked, &data), &|manifest, group| seeder.wants(manifest, group), output)?;
+    let verification = args.source.keys.verification(verification)?;
+    let source = args.source.open(
+        (asked, &verification, &data),
+        &|manifest, group| seeder.wants(manifest, group),
+        output,
+    )?;
     let mut reader = verify::open(&source.path)?;
     if (&reader.header.manifest.cluster, Some(reader.header.started_ms)) != (&cluster, moment.until) {
         let time = show_time(moment.until.unwrap_or(0));

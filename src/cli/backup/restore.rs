@@ -10,6 +10,7 @@ use super::verify::{Contents, open, verify};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
+use quorate_control::backup::continuous::Verification;
 use quorate_control::backup::show_time;
 use quorate_core::base::GROUP_ONE;
 use quorate_runtime::fs as durable;
@@ -33,8 +34,9 @@ pub struct RestoreArgs {
 
 pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     args.target.check_unused()?;
+    let verification = args.source.keys.verification(Verification::default())?;
     let source = args.source.open(
-        (args.moment, durable::parent(&args.target.dir)),
+        (args.moment, &verification, durable::parent(&args.target.dir)),
         &|_, _| !args.without_data,
         output,
     )?;
@@ -52,7 +54,11 @@ pub(crate) fn run(args: &RestoreArgs, output: Output) -> Result<(), Failure> {
     target.warnings.extend(contents.iter().flat_map(|it| it.gaps.warnings(&manifest)));
     let (Some(Contents { end, gaps, .. }), false) = (contents, args.without_data) else {
         let moment = MomentArgs { until: Some(reader.header.started_ms), ..args.moment };
-        let layout = target.write_without_data(&Pending { cluster: manifest.cluster.clone(), moment })?;
+        let layout = target.write_without_data(&Pending {
+            cluster: manifest.cluster.clone(),
+            moment,
+            verification,
+        })?;
         let done = format!(
             "restored cluster {} as of {started}; each node waits for `quorate restore-node` on its host",
             manifest.cluster

@@ -5,7 +5,7 @@ use crate::exit::Failure;
 use crate::output::Output;
 use clap::Args;
 use quorate_control::backup::Manifest;
-use quorate_control::backup::continuous::{Destination, Identities, parse_time};
+use quorate_control::backup::continuous::{Anchor, Destination, Identities, Verification, parse_time};
 use quorate_control::offline::continuous::{self, Extraction};
 use quorate_core::base::GroupId;
 use quorate_runtime::fs as durable;
@@ -22,6 +22,15 @@ pub(crate) struct KeyArgs {
     /// An AWS credentials file [default: the variables, profile or role that the tools of AWS would use]
     #[arg(long, value_name = "FILE")]
     credentials_file: Option<PathBuf>,
+    /// Check the signatures of a continuous backup against this founding document
+    #[arg(long, value_name = "FILE")]
+    founding: Option<PathBuf>,
+    /// The same for a cluster from `quorate init`: its cluster.toml, or a node's configuration
+    #[arg(long, value_name = "FILE", conflicts_with = "founding")]
+    old_config: Option<PathBuf>,
+    /// Check no signatures, and so trust every node that could write to the continuous backup
+    #[arg(long, conflicts_with_all = ["founding", "old_config"])]
+    unverified: bool,
 }
 
 #[derive(Args, Debug, Clone)]
@@ -30,7 +39,7 @@ pub(crate) struct SourceArgs {
     #[arg(long, value_name = "FILE")]
     pub from: PathBuf,
     #[command(flatten)]
-    keys: KeyArgs,
+    pub keys: KeyArgs,
     /// Where a continuous backup is unpacked, which takes about three times the size of the data [default: beside the result]
     #[arg(long, value_name = "DIR")]
     temp_dir: Option<PathBuf>,
@@ -55,6 +64,32 @@ pub(crate) struct Source {
 }
 
 impl KeyArgs {
+    /// What the flags ask for, or else `usual`.
+    pub fn verification(&self, usual: Verification) -> Result<Verification, Failure> {
+        Ok(match (&self.founding, &self.old_config) {
+            (Some(file), _) => {
+                let founding = crate::organisations::read_founding(file, None)?;
+                Verification::Required(Anchor::new(founding.cluster(), &founding.members(), true))
+            }
+            (_, Some(file)) => Verification::Required(Anchor::of(&crate::settings::read(file)?)),
+            _ if self.unverified => Verification::Skipped,
+            _ => usual,
+        })
+    }
+
+    /// Fails if signatures are to be checked, because a backup file has none.
+    pub fn check_for_file(&self, path: &Path) -> Result<(), Failure> {
+        let message = format!(
+            "{} is no continuous backup, so it has no signatures; compare its checksum, and leave out --founding and --old-config",
+            path.display()
+        );
+        if self.founding.is_some() || self.old_config.is_some() {
+            Err(Failure::usage(message))
+        } else {
+            Ok(())
+        }
+    }
+
     pub fn open(&self, address: &Path, output: Output) -> Result<(Destination, Identities), Failure> {
         let destination = Destination::parse(&address.to_string_lossy(), self.credentials_file.as_deref())?;
         let report = move |why: &str| {
@@ -89,11 +124,12 @@ impl SourceArgs {
     /// Opens the backup. A continuous backup is extracted into a file with only the wanted groups.
     pub fn open(
         &self,
-        (moment, near): (MomentArgs, &Path),
+        (moment, verification, near): (MomentArgs, &Verification, &Path),
         is_wanted: &dyn Fn(&Manifest, GroupId) -> bool,
         output: Output,
     ) -> Result<Source, Failure> {
         if !Destination::is_named_by(&self.from) {
+            self.keys.check_for_file(&self.from)?;
             let message = format!(
                 "{} is no continuous backup, so it has only one moment; leave out --until",
                 self.from.display()
@@ -108,6 +144,7 @@ impl SourceArgs {
         let wanted = Extraction {
             destination: &destination,
             identities: &identities,
+            verification,
             until_ms: moment.until,
             accepts_gaps: moment.accept_gaps,
             is_wanted,

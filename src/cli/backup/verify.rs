@@ -7,7 +7,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use clap::Args;
 use indicatif::HumanBytes;
-use quorate_control::backup::continuous::{self, Destination, Verified};
+use quorate_control::backup::continuous::{self, Destination, Verification, Verified};
 use quorate_control::backup::file::{Header, Position, Reader};
 use quorate_control::backup::{ClassShape, Gaps, Progress as _, show_time};
 use quorate_control::offline::continuous::search_scripts;
@@ -30,8 +30,8 @@ pub struct VerifyArgs {
     /// List when a continuous backup's log has this command, like FLUSHALL
     #[arg(long, value_name = "COMMAND")]
     find: Option<String>,
-    /// Where --find unpacks the groups in which scripts have run [default: the system's temporary directory]
-    #[arg(long, value_name = "DIR", requires = "find")]
+    /// Where to unpack groups, for --find and to check signatures [default: the system's temporary directory]
+    #[arg(long, value_name = "DIR")]
     temp_dir: Option<PathBuf>,
 }
 
@@ -49,6 +49,7 @@ pub(crate) fn run(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
     } else if args.find.is_some() {
         return Err(Failure::usage("only a continuous backup has a log; leave out --find"));
     }
+    args.keys.check_for_file(&args.file)?;
     let contents = verify(&args.file, output)?;
     output.print(|| contents.to_text(&args.file), || contents.to_json(&args.file));
     Ok(())
@@ -57,9 +58,12 @@ pub(crate) fn run(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
 fn verify_continuous(args: &VerifyArgs, output: Output) -> Result<(), Failure> {
     let (destination, identities) = args.keys.open(&args.file, output)?;
     let (backup, command) = ((&destination, &identities), args.find.as_deref().map(str::trim));
-    let mut verified =
-        continuous::verify(backup, command, &mut Progress::new("verifying objects", 0, output))?;
     let scratch = || scratch_in(&args.temp_dir.clone().unwrap_or_else(std::env::temp_dir));
+    let verification = args.keys.verification(Verification::Skipped)?;
+    let downloads = (verification != Verification::Skipped).then(scratch).transpose()?;
+    let checks = (&verification, downloads.as_ref().map_or(Path::new(""), |it| it.path()));
+    let mut verified =
+        continuous::verify(backup, checks, command, &mut Progress::new("verifying objects", 0, output))?;
     let cache_bytes = crate::settings::cache_bytes()?;
     search_scripts(
         backup,
@@ -102,10 +106,11 @@ fn continuous_text(args: &VerifyArgs, verified: &Verified) -> String {
         format!("the times between {from} and {to} cannot be restored, because objects were not shipped or were lost")
     });
     format!(
-        "{}: {}{}, {}, {} of cluster {cluster}\n\n{spans}{}{}",
+        "{}: {}{}{}, {}, {} of cluster {cluster}\n\n{spans}{}{}",
         args.file.display(),
         state_of(verified),
         if verified.is_encrypted { ", encrypted" } else { "" },
+        if verified.is_verified { ", signed" } else { "" },
         HumanBytes(*bytes),
         count(*checkpoints, "checkpoint"),
         found.unwrap_or_default(),

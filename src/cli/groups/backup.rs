@@ -390,6 +390,8 @@ fn ask_all(
                 answers.push((address.clone(), serde_json::from_str(&reply.body).unwrap_or_default()))
             }
             Err(error @ ClientError::Connect { .. }) => failure = failure.or(Some(error)),
+            // That node would go on as before, and the command would report success.
+            Err(error @ ClientError::Refused { status: 401 | 403, .. }) => return Err(error.into()),
             Err(error) => failure = Some(error),
         }
     }

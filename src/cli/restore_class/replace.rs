@@ -72,7 +72,7 @@ pub(super) fn run(args: &ClassArgs, output: Output) -> Result<(), Failure> {
     let catalog = Survey::ask(&target, false, control.wait)?.catalog;
     let now = block_on(control.check_may_restore(&catalog))?;
 
-    let (source, scratch) = args.open(output)?;
+    let (source, scratch) = args.open(Some(&catalog), output)?;
     let time = show_time(verify::open(&source.path)?.header.started_ms);
     let file = File::open(&source.path).map_err(|error| Failure::io(&source.path, "read it", &error))?;
     let (cache_bytes, values) = (crate::settings::cache_bytes()?, Mutex::default());

@@ -35,7 +35,7 @@ pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 /// How long a client waits for the next frame. A working node sends one every second.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// How long a source may send no data, and how long verifiers may take beyond ten times the source's time.
-pub(super) const STALL_MAX: Duration = Duration::from_secs(30);
+pub(crate) const STALL_MAX: Duration = Duration::from_secs(30);
 
 /// The cluster as one node sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]

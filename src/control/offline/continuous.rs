@@ -9,7 +9,9 @@ mod scripts;
 pub use scripts::search_scripts;
 
 use super::keyspace;
+use crate::backup::continuous::certificates::verifier::{self, Verification, Verifier};
 use crate::backup::continuous::cut::{self, Scan};
+use crate::backup::continuous::download::{CHUNK_BYTES, download, file_of, unwritable};
 use crate::backup::continuous::objects::{self, Checkpoint, Description, MARKER_MISSING, NODES, Row};
 use crate::backup::continuous::timeline::{LAG_MS_MAX, Route, Timeline};
 use crate::backup::continuous::{Destination, Identities, SKEW_MS, damaged, in_parallel};
@@ -20,21 +22,23 @@ use crate::backup::{failure, show_time};
 use crate::members::{Failure, Kind};
 use crate::offline::survivor::Recovered;
 use crate::offline::transactions::OpenTransactions;
-use quorate_core::base::{GROUP_ONE, GroupId, Slot, SortedMap, SortedSet, Term};
+use quorate_catalog::Catalog;
+use quorate_consensus::bft::EpochCertificate;
+use quorate_core::base::{GROUP_ONE, GroupId, SortedMap, SortedSet, Term};
 use quorate_core::machine::Applier;
 use quorate_core::wire::Entry;
 use quorate_replica::groups::unshipped::Switch;
 use quorate_replica::groups::{Directory, Group};
 use quorate_replica::identity::members;
 use quorate_replica::sizes::Sizes;
-use quorate_replica::snapshot_files::{format, path_of};
+use quorate_replica::snapshot_files::format;
 use quorate_replica::value_files::ValueFiles;
 use quorate_resp::coordination::{Id, may_have_transactions};
 use quorate_runtime::config::Resolved;
 use quorate_store::{FaultModel, Keyspace, Store};
 use std::borrow::BorrowMut;
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -43,13 +47,13 @@ use std::sync::Arc;
 /// The headers within this many milliseconds of the restore time are read first. Each further round doubles
 /// the span.
 const SPAN_MS: u64 = 6 * SKEW_MS;
-const CHUNK_BYTES: usize = 256 << 10;
 
 /// What to extract.
 pub struct Extraction<'a> {
     pub destination: &'a Destination,
     /// The private keys that decrypt the backup.
     pub identities: &'a Identities,
+    pub verification: &'a Verification,
     /// The time to restore. `None` selects the newest time that the backup covers for all groups.
     pub until_ms: Option<u64>,
     /// Whether a group that is not covered at that time gets its last earlier state.
@@ -80,9 +84,24 @@ struct Spool {
     offsets: SortedMap<(usize, u32), u64>,
 }
 
+/// The cluster as it was created, and the descriptions of its nodes.
+struct Initial {
+    config: Resolved,
+    sizes: Sizes,
+    first: EpochCertificate,
+    descriptions: Vec<Description>,
+}
+
+impl Initial {
+    fn directory(&self) -> Directory {
+        Directory::new(&self.config, &self.sizes, &self.first)
+    }
+}
+
 /// The state of an extraction.
 struct Replay<'a> {
     wanted: &'a Extraction<'a>,
+    verifier: Option<Verifier>,
     /// The time to restore, in milliseconds since the Unix epoch.
     until: u64,
     /// The time and the name of each log object, oldest first.
@@ -109,13 +128,6 @@ struct Replay<'a> {
     warnings: Vec<String>,
 }
 
-fn unwritable(error: io::Error) -> Failure {
-    failure(
-        Kind::Io,
-        format!("cannot write the restored data ({error}); check the path, its owner and free space"),
-    )
-}
-
 /// Writes to the empty `file`, and does not sync it.
 pub fn extract(
     wanted: &Extraction<'_>,
@@ -133,12 +145,14 @@ pub fn extract_from(
     progress: &mut dyn Progress,
 ) -> Result<Extracted, Failure> {
     let mut replay = Replay::new(wanted)?;
-    let (directory, descriptions) = replay.read_nodes(genesis)?;
+    let initial = replay.read_nodes(genesis)?;
+    let directory = initial.directory();
     let first = directory.latest().first().clone();
     replay.choose_time()?;
     replay.prepare(std::slice::from_ref(&first), progress)?;
     let state = replay.recover(&first, &SortedSet::new())?;
-    let (manifest, locations) = describe(&directory, &state.store, descriptions);
+    let (manifest, locations) = describe(&directory, &state.store, initial.descriptions);
+    replay.require_signatures(&directory.latest().catalog)?;
     let (all, mut state) = (directory.latest(), (!may_have_transactions(&first.whole)).then_some(state));
     let (mut gaps, mut chosen) = (Gaps::default(), SortedSet::new());
     for (id, class) in manifest.groups() {
@@ -227,6 +241,7 @@ impl<'a> Replay<'a> {
         let (routes, cuts, first_models, loads, outdated, warnings) = Default::default();
         Ok(Replay {
             wanted,
+            verifier: None,
             until,
             log,
             known: at..at,
@@ -244,39 +259,53 @@ impl<'a> Replay<'a> {
         })
     }
 
-    /// Returns the cluster's initial configuration as a directory, and the descriptions of its nodes, the
-    /// most recently written last.
-    fn read_nodes(
-        &mut self,
-        genesis: Option<(&Resolved, &Sizes)>,
-    ) -> Result<(Directory, Vec<Description>), Failure> {
-        let Extraction { destination, identities, .. } = self.wanted;
-        let (mut all, mut error) = (SortedMap::new(), None);
-        for name in destination.list(NODES)?.iter().filter(|name| objects::numbers::<1>(name).is_some()) {
-            let name = format!("{NODES}/{name}");
-            let parse = |(_, text): (_, Vec<u8>)| {
-                serde_json::from_slice::<Description>(&text).map_err(|why| damaged(&name, why))
-            };
-            match identities.open(destination, &name).and_then(parse) {
-                Ok(description) => _ = all.insert((description.written_ms, name), description),
-                Err(why) if objects::is_unusable(&why) => {
-                    self.unusable.push(format!("{why}, so that node's settings are not restored"));
-                    error.get_or_insert(why);
-                }
-                // A node that was removed may have used an earlier key.
-                Err(why) if why.kind == Kind::Usage => error = Some(why),
-                Err(why) => return Err(why),
+    /// Reads the descriptions of the nodes, which lead to the signers, and returns the cluster's initial configuration.
+    fn read_nodes(&mut self, genesis: Option<(&Resolved, &Sizes)>) -> Result<Initial, Failure> {
+        let Extraction { destination, identities, verification, .. } = self.wanted;
+        let (mut all, errors) = verifier::read_descriptions((destination, identities))?;
+        let lost = errors.iter().filter(|why| objects::is_unusable(why));
+        self.unusable.extend(lost.map(|why| format!("{why}, so that node's settings are not restored")));
+        if all.is_empty() {
+            let none = format!(
+                "the backup's objects in {NODES}/ are missing, or it has only begun; check `quorate ctl backup status`"
+            );
+            let error = errors.into_iter().min_by_key(|why| why.kind != Kind::Usage);
+            return Err(error.unwrap_or(failure(Kind::Missing, none)));
+        }
+        let resolve =
+            |it: &Description| genesis.map_or_else(|| it.genesis.resolve(), |(config, _)| Ok(config.clone()));
+        self.verifier = Verifier::new(verification, &all)?;
+        if let Some(verifier) = &self.verifier {
+            all = verifier.confirm(all, &|it| resolve(it).ok())?;
+            if verifier.is_byzantine {
+                self.timeline.require_signatures(GROUP_ONE.0);
             }
         }
-        let none = format!(
-            "the backup's objects in {NODES}/ are missing, or it has only begun; check `quorate ctl backup status`"
-        );
-        let newest = all.values().next_back().ok_or_else(|| error.unwrap_or(failure(Kind::Missing, none)))?;
-        let (config, sizes) = match genesis {
-            Some((config, sizes)) => (config.clone(), sizes),
-            None => (newest.genesis.resolve().map_err(|why| damaged(NODES, why))?, &Sizes::NODE),
+        let descriptions = Vec::from_iter(all.into_iter().map(|it| it.description));
+        let config =
+            resolve(descriptions.last().expect("it is not empty")).map_err(|why| damaged(NODES, why))?;
+        let mut first = members::first(&config);
+        first.membership = self.verifier.as_ref().map_or(first.membership, |it| it.first().clone());
+        Ok(Initial { config, sizes: genesis.map_or(Sizes::NODE, |(_, sizes)| *sizes), first, descriptions })
+    }
+
+    /// Makes the Byzantine-tolerant groups of the restored catalog need signatures.
+    fn require_signatures(&mut self, catalog: &Catalog) -> Result<(), Failure> {
+        let mut byzantine = catalog.active().filter(|it| it.protocol.capabilities().is_byzantine());
+        let Some(verifier) = &self.verifier else {
+            let is_unchecked = catalog.policy().is_some() && byzantine.next().is_some();
+            self.warnings.extend(is_unchecked.then(|| {
+                "no signatures were checked, so one faulty node could have forged this backup".into()
+            }));
+            return Ok(());
         };
-        Ok((Directory::new(&config, sizes, &members::first(&config)), all.into_values().collect()))
+        if !verifier.trusts(catalog) {
+            let what =
+                format!("the operator has not signed the list of classes at {}", show_time(self.until));
+            return Err(failure(Kind::CheckFailed, format!("{what}; {}", verifier::WAIVER)));
+        }
+        byzantine.flat_map(|it| it.ids()).for_each(|id| self.timeline.require_signatures(id));
+        Ok(())
     }
 
     /// Reads the headers of more log objects around `until`, doubling the time span. Returns false if all
@@ -288,8 +317,12 @@ impl<'a> Replay<'a> {
             [self.until.saturating_sub(self.span), self.until.saturating_add(self.span)].map(position);
         (self.known, self.span) = (from.min(before.start)..to.max(before.end), self.span.saturating_mul(2));
         let new = Vec::from_iter(self.known.clone().filter(|at| !before.contains(at)));
-        let (log, destination) = (&self.log, self.wanted.destination);
-        let read = |at: &usize| Ok(objects::read_header(destination, &log[*at].1));
+        let (log, wanted, verifier) = (&self.log, self.wanted, &self.verifier);
+        let certify = |mut header| {
+            verifier.iter().for_each(|it| it.certify_rows(wanted.identities, &mut header));
+            header
+        };
+        let read = |at: &usize| Ok(objects::read_header(wanted.destination, &log[*at].1).map(certify));
         in_parallel(&new, read, |at, header| {
             match header {
                 Ok(header) => self.timeline.add(*at, &header.rows),
@@ -345,8 +378,13 @@ impl<'a> Replay<'a> {
     /// Builds the error for a refused restore. `choices` is empty, or ends with "or ".
     fn refusal(&self, what: &str, losses: &[String], choices: &str) -> Failure {
         const CAUSES_MAX: usize = 3;
-        let causes =
-            String::from_iter(self.unusable.iter().chain(losses).take(CAUSES_MAX).flat_map(|it| ["; ", it]));
+        let unsigned = self
+            .timeline
+            .unsigned()
+            .next()
+            .map(|id| verifier::unsigned(&format!("some of the log of group {id}")));
+        let causes = unsigned.iter().chain(&self.unusable).chain(losses);
+        let causes = String::from_iter(causes.take(CAUSES_MAX).flat_map(|it| ["; ", it]));
         let cure = "pass --accept-gaps for the last state that it has of each group";
         failure(Kind::CheckFailed, format!("{what}{causes}; {choices}{cure}"))
     }
@@ -451,7 +489,17 @@ impl<'a> Replay<'a> {
             SortedSet::from_iter(self.routes.values().flat_map(|it| &it.rows).map(|(_, object)| *object));
         let needed = Vec::from_iter(needed.difference(&self.spool.objects).copied());
         let (log, wanted, spool, known) = (&self.log, self.wanted, &mut self.spool, self.unusable.len());
-        let read = |at: &usize| Ok(wanted.identities.open(wanted.destination, &log[*at].1));
+        let verifier = &self.verifier;
+        // Check signed entries now, while another object can still stand in.
+        let open = |name: &str| {
+            let (mut header, payload) = wanted.identities.open(wanted.destination, name)?;
+            verifier.iter().for_each(|it| it.certify_rows(wanted.identities, &mut header));
+            let mut signed = objects::blocks(name, &header.rows, &payload)?;
+            signed.retain(|(row, _)| row.certified.is_some());
+            signed.iter().try_for_each(|(row, block)| objects::entries(name, row, block).map(drop))?;
+            Ok::<_, Failure>((header, payload))
+        };
+        let read = |at: &usize| Ok(open(&log[*at].1));
         in_parallel(&needed, read, |at, opened| {
             let (header, payload) = match opened {
                 Err(why) if objects::is_unusable(&why) => {
@@ -472,7 +520,7 @@ impl<'a> Replay<'a> {
         })?;
         for checkpoint in Vec::from_iter(self.routes.values().filter_map(|route| route.checkpoint)) {
             if let Some((link, why)) = self.download(&checkpoint, progress)? {
-                std::fs::remove_dir_all(self.directory_of(GroupId(link.group))).map_err(unwritable)?;
+                self.remove_files(GroupId(link.group))?;
                 self.timeline.remove_checkpoint(&link);
                 self.unusable.push(why.message);
             }
@@ -498,13 +546,15 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    fn directory_of(&self, group: GroupId) -> PathBuf {
-        self.wanted.scratch.join(group.to_string())
+    fn remove_files(&self, group: GroupId) -> Result<(), Failure> {
+        match std::fs::remove_dir_all(self.directory_of(group)) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(unwritable(error)),
+            _ => Ok(()),
+        }
     }
 
-    fn file_of(&self, checkpoint: &Checkpoint) -> PathBuf {
-        let group = GroupId(checkpoint.group);
-        path_of(&self.directory_of(group), group, Slot(checkpoint.slot))
+    fn directory_of(&self, group: GroupId) -> PathBuf {
+        self.wanted.scratch.join(group.to_string())
     }
 
     /// Downloads a checkpoint and the checkpoints that it builds on. Returns the first that is unusable, with
@@ -514,30 +564,15 @@ impl<'a> Replay<'a> {
         checkpoint: &Checkpoint,
         progress: &mut dyn Progress,
     ) -> Result<Option<(Checkpoint, Failure)>, Failure> {
-        let Extraction { destination, identities, .. } = self.wanted;
-        std::fs::create_dir_all(self.directory_of(GroupId(checkpoint.group))).map_err(unwritable)?;
-        for link in self.timeline.chain(checkpoint).iter().rev().filter(|it| !self.file_of(it).exists()) {
-            let mut file = File::create_new(self.file_of(link)).map_err(unwritable)?;
-            let read = |part: &u64| identities.open(destination, &link.part(*part));
-            let mut write = |_: &u64, (_, bytes): (_, Vec<u8>)| {
-                progress.add_bytes(bytes.len());
-                file.write_all(&bytes).map_err(unwritable)
-            };
-            for first in (0..link.parts).step_by(1024) {
-                match in_parallel(&Vec::from_iter(first..link.parts.min(first + 1024)), read, &mut write) {
-                    Err(why) if objects::is_unusable(&why) => return Ok(Some((*link, why))),
-                    outcome => outcome?,
-                }
-            }
-        }
-        let name = checkpoint.name();
-        let why = format::Reader::open(&self.file_of(checkpoint)).err().map(|why| match why.kind() {
-            io::ErrorKind::NotFound => {
-                failure(Kind::Missing, format!("a checkpoint that {name} builds on is missing"))
-            }
-            _ => damaged(&name, why),
-        });
-        Ok(why.map(|why| (*checkpoint, why)))
+        let (backup, directory) =
+            ((self.wanted.destination, self.wanted.identities), self.directory_of(GroupId(checkpoint.group)));
+        let verifier = self.verifier.as_ref().filter(|_| self.timeline.requires_signatures(checkpoint.group));
+        let unsigned = || failure(Kind::CheckFailed, verifier::unsigned(&checkpoint.name()));
+        let digest = match verifier.map(|it| it.state(backup, checkpoint)?.ok_or_else(unsigned)).transpose() {
+            Err(why) if objects::is_unusable(&why) => return Ok(Some((*checkpoint, why))),
+            digest => digest?,
+        };
+        download(backup, &directory, (checkpoint, &self.timeline.chain(checkpoint)), digest, progress)
     }
 
     /// Returns the group's state at its cut. The state keeps its records of the transactions in `kept`.
@@ -561,7 +596,8 @@ impl<'a> Replay<'a> {
         store.use_values(&values);
         if let Some(checkpoint) = &self.routes[&group.id].checkpoint {
             let invalid = |why: &dyn std::fmt::Display| damaged(&checkpoint.name(), why);
-            let mut reader = format::Reader::open(&self.file_of(checkpoint)).map_err(|why| invalid(&why))?;
+            let mut reader =
+                format::Reader::open(&file_of(&directory, checkpoint)).map_err(|why| invalid(&why))?;
             let (mut loading, mut chunk) = (store.loading(reader.id()), vec![0; CHUNK_BYTES]);
             while let length @ 1.. = reader.read(&mut chunk).map_err(|why| invalid(&why))? {
                 loading.feed(&chunk[..length]).map_err(|why| invalid(&why))?;

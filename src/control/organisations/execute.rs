@@ -142,6 +142,12 @@ impl Execution<'_> {
             Change::Organisations { .. } => return self.change_organisations(state, dry_run).await,
             Change::Backup { ref plan } => {
                 check_not_rotating(catalog)?;
+                if let Some(text) = plan.as_ref().filter(|_| dry_run) {
+                    let plan = serde_json::from_str(text)
+                        .map_err(|why| Failure::usage(format!("the plan is invalid: {why}")))?;
+                    let tried = crate::backup::continuous::try_destination(self.directory, plan, false).await;
+                    tried.map_err(|why| Failure::usage(why.to_string()))?;
+                }
                 let is_due = !dry_run && catalog.sections.backup != *plan;
                 return if is_due {
                     self.publish(state, catalog.with_backup(plan.clone())).await

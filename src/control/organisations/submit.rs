@@ -70,6 +70,13 @@ impl Control<'_> {
     pub async fn submit_proposal(&self, proposal: &Proposal) -> Result<Membership, Failure> {
         let (nodes, catalog) = self.governed().await?;
         proposal.check(&catalog)?;
+        // Only this organisation's node prepares the destination, so that the others notice if theirs is another.
+        if let (Change::Backup { plan: Some(plan) }, Some(own)) =
+            (&proposal.change, self.config.and_then(|it| it.own_member().admin.as_ref()))
+        {
+            let path = format!("{}/check?create", crate::backup::continuous::PATH);
+            Client::new(own, HTTP_TIMEOUT, &self.access).post_body(&path, plan.as_bytes()).await?;
+        }
         let needed = catalog.organisations().map_or(1, |all| all.threshold.into());
         let (lost, text, id) =
             (proposal.change.leaver(&nodes, &catalog), &proposal.to_toml(), to_hex(&proposal.id()));

@@ -395,6 +395,8 @@ canaries! {
     StopKeepsOtherWrites = "stop-keeps-other-writes", "Haerder and Reuter, Principles of Transaction-Oriented Database Recovery";
     /// A backup captures each partition at a moment of its own.
     BackupWithoutBarrier = "backup-without-barrier", "Chandy and Lamport, Distributed Snapshots";
+    /// A restore believes what one member of a Byzantine-tolerant group has signed.
+    BackupTrustsShipper = "backup-trusts-shipper", "PBFT, 4.3: state from one replica needs a digest from f + 1";
     /// The continuous backup treats a replica that gets no entries as proof that its group is idle.
     BackupTrustsSilence = "backup-trusts-silence", "Raft thesis 6.4: a deposed leader must not serve reads";
     /// A resize leaves out the keys that have changed just before the old groups froze.

@@ -21,6 +21,7 @@ use quorate_core::wire::members::Membership;
 use quorate_core::wire::{Entry, EntryKind};
 use quorate_store::FaultModel;
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 
 /// Entries are dropped in runs of about this size.
@@ -259,6 +260,34 @@ fn encode_header(entry: &Entry) -> [u8; HEADER_BYTES] {
     [*memory_mib_max, body.len() as u32].into_iter().for_each(|it| out.put_u32_le(it));
     out.put_slice(&[*kind as u8, origin.node.0, origin.lane]);
     header
+}
+
+/// Replaces the content of `out` with the entries of the runs.
+pub fn copy(runs: &[Arc<Run>], out: &mut Vec<u8>) {
+    out.clear();
+    runs.iter().flat_map(|run| &run.chunks).for_each(|chunk| out.extend_from_slice(chunk));
+}
+
+/// Like `copy`, with only these slots, and in a form that is equal on all replicas: without the terms, because replicas
+/// can commit an entry in different views. Returns the first timestamp after the slots.
+pub fn copy_comparable(runs: &[Arc<Run>], slots: RangeInclusive<u64>, out: &mut Vec<u8>) -> Option<u64> {
+    copy(runs, out);
+    let (mut at, mut kept, mut next_ms) = (0, 0..0, None);
+    while let Some(header) = out.get_mut(at..at + HEADER_BYTES).filter(|_| next_ms.is_none()) {
+        header[..8].fill(0);
+        let mut fields = &header[8..];
+        let [slot, stamp, ..] = [(); 5].map(|()| fields.get_u64_le());
+        let [_, length] = [(); 2].map(|()| fields.get_u32_le());
+        at += HEADER_BYTES + length as usize;
+        match slot {
+            _ if slot < *slots.start() => kept = at..at,
+            _ if slot <= *slots.end() => kept.end = at,
+            _ => next_ms = Some(stamp).filter(|time| 0 < *time),
+        }
+    }
+    out.truncate(kept.end);
+    out.drain(..kept.start);
+    next_ms
 }
 
 /// Takes an entry from the front of a run's bytes. `None` if there is no complete one.

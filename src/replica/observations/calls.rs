@@ -1,5 +1,5 @@
-//! Request-reply calls between nodes, carried in the messages of `Topic::Healing`. Integers are
-//! little-endian.
+//! Request-reply calls between nodes, carried in the messages of `Topic::Healing` and `Topic::Signatures`.
+//! Integers are little-endian.
 //!
 //! ```text
 //! request         0  id: 8 bytes  path and query  '\n'  body

@@ -34,10 +34,12 @@ pub enum Topic {
     Subscriptions = 7,
     /// A node's cluster port, and the partitions that it leads. The replica agent consumes them.
     Leaders = 8,
+    /// Requests to sign objects of the continuous backup, and their replies.
+    Signatures = 9,
 }
 
 impl Topic {
-    const ALL: [Topic; 9] = [
+    const ALL: [Topic; 10] = [
         Topic::Probe,
         Topic::Detection,
         Topic::Healing,
@@ -47,6 +49,7 @@ impl Topic {
         Topic::Backup,
         Topic::Subscriptions,
         Topic::Leaders,
+        Topic::Signatures,
     ];
 
     /// The body of a message with this payload.

@@ -3,7 +3,7 @@
 //! missing.
 //!
 //! `s3` has the tests with a bucket, `ends` those that stop the backup, `losses` those with a destination
-//! that loses objects, and `reading` those that read an incomplete backup.
+//! that loses objects, `reading` those that read an incomplete backup, and `signatures` those with zero trust.
 //!
 //! Most tests back up to the directory `b`. Before a restore, `cluster.retire` stops the nodes, moves their
 //! files away, and returns the `restore` options that recreate the cluster in the same place.
@@ -12,6 +12,7 @@ mod ends;
 mod losses;
 mod reading;
 mod s3;
+mod signatures;
 
 use super::harness::{Cluster, Reply, Run, Stop, await_some, await_true, quorate, quorate_in};
 use super::root::Network;

@@ -5,11 +5,12 @@
 //! linearizable read, which shows that an idle group has no newer writes. *Eventual* groups are eventually
 //! consistent.
 
+use super::certificates::{Signers, signer};
 use super::ledger::{Active, Ledger, Replica};
 pub use super::routes::{Metrics, check, show, status, want_checkpoints};
-use super::shipping::{Job, Shipping};
+use super::shipping::{Job, Shipping, describe_unsigned};
 use super::{Plan, checkpoints, show_time, upload};
-use quorate_core::base::{GROUP_ONE, GroupId, lock};
+use quorate_core::base::{GROUP_ONE, GroupId, SortedMap, level, lock};
 use quorate_replica::context::Context;
 use quorate_replica::events::Event;
 use quorate_replica::groups::backup_plan::Stopped;
@@ -62,6 +63,7 @@ struct Running {
     is_old: bool,
     /// When the progress file was last written.
     saved: Instant,
+    _signer: env::Task<()>,
 }
 
 impl Drop for Running {
@@ -79,7 +81,13 @@ fn observe(ledger: &mut Ledger, directory: &Directory, now: u64) {
     let has_first = latest.membership.nodes().without(latest.membership.witnesses).contains(me);
     let catalog_slot = if has_first { directory.latest().first().store.applied.get() } else { u64::MAX };
     let groups = directory.latest();
-    let facts = |group: &Group| {
+    // The groups of a replica set share their signers. Group 1 has its own.
+    let mut of_sets = SortedMap::new();
+    let mut facts = |group: &Group| {
+        let of_set = of_sets.entry((group.class.first_group, group.id == GROUP_ONE));
+        let signers = of_set
+            .or_insert_with(|| Signers::of(&groups.catalog, &latest.membership, group.id).map(Arc::new));
+        let signers = signers.clone().filter(|_| level::V6 <= group.store.level.get());
         let (current, goal) = (&group.placement.current, group.placement.goal());
         let (members, witnesses) = match group.id == GROUP_ONE {
             true => (latest.membership.nodes(), latest.membership.witnesses),
@@ -94,7 +102,7 @@ fn observe(ledger: &mut Ledger, directory: &Directory, now: u64) {
         let is_owner = group.id == GROUP_ONE || groups.catalog.is_owner(&group.class);
         let is_eventual = group.class.protocol.capabilities().is_eventual();
         let is_moving = group.placement.target.is_some() || group.class.is_switching();
-        Active { members, witnesses, is_moving, is_eventual, is_owner, replica }
+        Active { members, witnesses, is_moving, is_eventual, is_owner, replica, signers }
     };
     ledger.observe(now, groups.all.values().map(|group| (group.id.0, facts(group))).collect(), catalog_slot);
 }
@@ -144,7 +152,7 @@ pub async fn run_with(status: Arc<quorate_replica::status::Status>, probe: Arc<d
                 running.tick(&node).await;
                 running.pause().await;
             }
-            (Some(plan), None) => match Running::start(access, plan).await {
+            (Some(plan), None) => match Running::start(access, &node, plan).await {
                 Ok(started) => {
                     running = Some(started);
                     record_stop(&node, directory, None).await;
@@ -209,7 +217,7 @@ fn write_progress(path: &Path, mut report: Vec<u8>) -> io::Result<()> {
 }
 
 impl Running {
-    async fn start(access: &GroupAccess, plan: Plan) -> io::Result<Running> {
+    async fn start(access: &GroupAccess, node: &Node, plan: Plan) -> io::Result<Running> {
         let (directory, now) = (&access.directory, now_ms());
         let (me, path) = (directory.config().node.id, directory.config().node.dir.join(PROGRESS_FILE));
         let mut ledger = Ledger::new(me, plan, now);
@@ -222,8 +230,10 @@ impl Running {
         }
         // Discard the queued reports, which may be of any age.
         directory.detection().mail.take(Topic::Backup);
-        let shipping = Arc::new(Shipping::new(access.clone(), ledger));
-        let running = Running { shipping: shipping.clone(), error: None, is_old: false, saved: env::now() };
+        let shipping = Arc::new(Shipping::new(access.clone(), node.probe.clone(), ledger));
+        let _signer = env::spawn(signer::serve(shipping.clone()));
+        let running =
+            Running { shipping: shipping.clone(), error: None, is_old: false, saved: env::now(), _signer };
         *lock(&directory.storage().shipping) = Some(Arc::downgrade(&shipping) as _);
         let for_log = shipping.clone();
         env::detach_apart("backup-log", move || upload::run(for_log))?;
@@ -328,7 +338,8 @@ impl Running {
             }
         }
         let late = rounds.is_pending().then(|| "it takes longer than times.drain_within".into());
-        if let Some(why) = shipping.error(Job::Log, now_ms()).or(late) {
+        let unsigned = lock(&shipping.ledger).unsigned_group(now_ms(), 0).map(describe_unsigned);
+        if let Some(why) = shipping.error(Job::Log, now_ms()).or(late).or(unsigned) {
             warn(
                 node,
                 format!("this node has not shipped the end of its log to the continuous backup: {why}"),

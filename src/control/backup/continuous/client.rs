@@ -1,6 +1,6 @@
 //! [`DestinationClient`]: one worker's access to the destination of the continuous backup. Before it uses the destination, it checks the *marker object*, which names the cluster that the destination belongs to.
 
-use super::objects::{self, Recipients, Row};
+use super::objects::{self, Contents, Recipients, Row};
 use super::shipping::{Job, Shipping, Worker};
 use super::{Destination, Failure, Kind, Plan, failure};
 use quorate_core::base::lock;
@@ -107,7 +107,7 @@ impl DestinationClient {
     }
 
     /// Encodes an object, encrypts it if the plan has keys, and uploads it.
-    pub async fn put(&mut self, name: &str, rows: Vec<Row>, payload: &[u8]) -> Result<(), Failure> {
+    pub async fn put(&mut self, name: &str, contents: Contents, payload: &[u8]) -> Result<(), Failure> {
         let mut sealed = std::mem::take(&mut self.sealed);
         let (shipping, pace) = (self.shipping.clone(), self.pace.clone());
         // A quarter of the buffer for unshipped entries is in use only if the backup falls behind.
@@ -115,7 +115,7 @@ impl DestinationClient {
         let is_urgent = || urgent_bytes < shipping.access.directory.storage().unshipped_bytes.get();
         let next_piece = || if !is_urgent() && pace.give_way() { PIECE_BYTES } else { usize::MAX };
         let put = self.with(|Connection { destination, recipients, .. }| {
-            recipients.seal(name, rows, payload, &mut sealed);
+            recipients.seal(name, contents, payload, &mut sealed);
             destination.put_in_pieces(name, &sealed, &next_piece)
         });
         put.await?;

@@ -5,17 +5,19 @@
 //! - `ledger` decides which node ships what, without I/O. `agent` feeds it, and `routes` shows its status.
 //! - Two workers do the slow work, each on its own thread: `upload`, and `checkpoints` with `compare` and
 //!   `retention`.
-//! - [`Destination`] stores the `objects`.
+//! - [`Destination`] stores the `objects`. Those of Byzantine-tolerant groups carry `certificates`.
 //! - `Timeline` computes which moments the objects cover, and `control::offline::continuous` turns one moment
 //!   into a backup file. `cut` keeps transactions whole.
 
 pub mod agent;
+pub(crate) mod certificates;
 mod checkpoints;
 mod client;
 mod compare;
 pub(crate) mod cut;
 mod deduplication;
 mod destination;
+pub(crate) mod download;
 mod inventory;
 mod ledger;
 pub(crate) mod objects;
@@ -28,10 +30,12 @@ mod upload;
 pub(crate) mod verify;
 
 pub use agent::{after_drain, before_drain, run_with};
+pub use certificates::verifier::{Anchor, Verification};
 pub use destination::{Destination, SimulatedStore, simulate};
 pub use objects::{Identities, new_identity};
 pub use quorate_replica::groups::backup_plan::{EventualClass, NamedGroup, Plan, Status};
 pub use routes::status;
+pub(crate) use routes::try_destination;
 pub use verify::{Found, Verified, verify};
 
 use super::{Failure, Kind, failure, show_time};

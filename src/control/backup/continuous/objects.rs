@@ -14,12 +14,15 @@
 //!
 //! The first checksum is the BLAKE3 hash of the name and all bytes before it, and the second that of the
 //! first and the payload. Only the payload is encrypted, with the `age` format, so retention and most checks
-//! need no key.
+//! need no key. A header's certificate is encrypted too, because it has the catalog and digests of the payload.
 
 use super::super::deployment::Deployment;
+use super::certificates::Certificate;
 use super::{Destination, Failure, Kind, damaged, failure};
 use age::secrecy::ExposeSecret;
 use age::{pq, x25519};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_core::base::Digest;
 use quorate_runtime::config::{Genesis, text_file};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -43,6 +46,16 @@ pub struct Header {
     pub is_encrypted: bool,
     /// One for each group that the node ships.
     pub rows: Vec<Row>,
+    /// Whether it is encrypted, and a `Certificate` as JSON in an LZ4 block, in Base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    certificate: Option<(bool, String)>,
+}
+
+/// What a header is made from.
+#[derive(Default)]
+pub(crate) struct Contents {
+    pub rows: Vec<Row>,
+    pub certificate: Option<Certificate>,
 }
 
 /// Describes the entries of one group in one log object: the slots `first` to `last`. If there are none,
@@ -66,6 +79,15 @@ pub struct Row {
     /// a restore is filling the group, whose checkpoints then lack keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkpoint_ms: Option<u64>,
+    /// The digest of the entries, if enough members have signed the row.
+    #[serde(skip)]
+    pub certified: Option<Digest>,
+}
+
+impl Row {
+    pub(crate) fn is_valid(&self) -> bool {
+        self.last.max(self.through_ms) < 1 << 62 && self.first <= self.last + 1
+    }
 }
 
 /// A complete checkpoint.
@@ -145,6 +167,9 @@ pub(crate) struct Description {
     pub written_ms: u64,
     pub genesis: Genesis,
     pub deployment: Deployment,
+    /// The certificates of the epochs of a Byzantine-tolerant group 1.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub epochs: Vec<String>,
 }
 
 /// The public keys that objects are encrypted to. Without any, they are plain.
@@ -173,26 +198,53 @@ impl Recipients {
         age::Encryptor::with_recipients(self.0.iter().map(|it| &**it as _))
     }
 
+    /// Appends `bytes`, encrypted if there are keys.
+    fn append(&self, bytes: &[u8], out: &mut Vec<u8>) {
+        if self.0.is_empty() || bytes.is_empty() {
+            return out.extend_from_slice(bytes);
+        }
+        let writer = self.encryptor().expect("there are keys of one kind").wrap_output(out);
+        writer
+            .and_then(|mut it| it.write_all(bytes).and_then(|()| it.finish()))
+            .expect("it writes to memory");
+    }
+
     /// Replaces the content of `out` with the bytes of an object.
-    pub fn seal(&self, name: &str, rows: Vec<Row>, payload: &[u8], out: &mut Vec<u8>) {
-        let header = Header { is_encrypted: !self.0.is_empty() && !payload.is_empty(), rows };
-        let block = lz4_flex::block::compress_prepend_size(&serde_json::to_vec(&header).expect("plain data"));
+    pub fn seal(
+        &self,
+        name: &str,
+        Contents { rows, certificate }: Contents,
+        payload: &[u8],
+        out: &mut Vec<u8>,
+    ) {
+        let certificate = certificate.map(|certificate| {
+            let mut bytes = Vec::new();
+            self.append(&compress_json(&certificate), &mut bytes);
+            (!self.0.is_empty(), BASE64_STANDARD.encode(bytes))
+        });
+        let block = compress_json(&Header {
+            is_encrypted: !self.0.is_empty() && !payload.is_empty(),
+            rows,
+            certificate,
+        });
         out.clear();
         out.extend([&MAGIC[..], &(block.len() as u32).to_le_bytes(), &block].concat());
         let start = out.len();
         out.extend(checksum(name.as_bytes(), out));
-        if header.is_encrypted {
-            let written = self
-                .encryptor()
-                .expect("there are keys of one kind")
-                .wrap_output(&mut *out)
-                .and_then(|mut it| it.write_all(payload).and_then(|()| it.finish()));
-            written.expect("it writes to memory");
-        } else {
-            out.extend_from_slice(payload);
-        }
+        self.append(payload, out);
         out.extend(checksum(&[], &out[start..]));
     }
+}
+
+fn compress_json(value: &impl Serialize) -> Vec<u8> {
+    lz4_flex::block::compress_prepend_size(&serde_json::to_vec(value).expect("plain data"))
+}
+
+fn decompress_json<T: serde::de::DeserializeOwned>(block: &[u8]) -> serde_json::Result<T> {
+    let text = block.split_first_chunk().and_then(|(length, rest)| {
+        lz4_flex::block::decompress(rest, (u32::from_le_bytes(*length) as usize).min(HEADER_BYTES_MAX)).ok()
+    });
+    serde_json::from_slice(&text.unwrap_or_default())
 }
 
 fn checksum(name: &[u8], bytes: &[u8]) -> [u8; 32] {
@@ -213,17 +265,8 @@ fn parse_header(name: &str, bytes: &[u8]) -> Result<Header, Failure> {
     let preamble = bytes.get(..preamble_bytes(name, bytes)?).and_then(<[u8]>::split_last_chunk);
     let intact = preamble.filter(|(preamble, stated)| checksum(name.as_bytes(), preamble) == **stated);
     let block = &intact.ok_or_else(|| damaged(name, "its header fails its checksum"))?.0[MAGIC.len() + 4..];
-    let text = block.get(4..).and_then(|rest| {
-        lz4_flex::block::decompress(
-            rest,
-            (u32::from_le_bytes(*block.first_chunk()?) as usize).min(HEADER_BYTES_MAX),
-        )
-        .ok()
-    });
-    let header: Header =
-        serde_json::from_slice(&text.unwrap_or_default()).map_err(|why| damaged(name, why))?;
-    let is_valid = |row: &Row| row.last.max(row.through_ms) < 1 << 62 && row.first <= row.last + 1;
-    header.rows.iter().all(is_valid).then_some(header).ok_or_else(|| damaged(name, "a row is invalid"))
+    let header: Header = decompress_json(block).map_err(|why| damaged(name, why))?;
+    header.rows.iter().all(Row::is_valid).then_some(header).ok_or_else(|| damaged(name, "a row is invalid"))
 }
 
 /// Reads only an object's header.
@@ -313,6 +356,13 @@ impl Identities {
         ))
     }
 
+    /// `None` if the header has no certificate that these keys can read.
+    pub(crate) fn certificate(&self, header: &Header) -> Option<Certificate> {
+        let (is_encrypted, text) = header.certificate.as_ref()?;
+        let bytes = BASE64_STANDARD.decode(text).ok()?;
+        decompress_json(&if *is_encrypted { self.decrypt("", &bytes).ok()? } else { bytes }).ok()
+    }
+
     fn decrypt(&self, name: &str, payload: &[u8]) -> Result<Vec<u8>, Failure> {
         let opened = age::Decryptor::new_buffered(payload)
             .and_then(|it| it.decrypt(self.0.iter().map(|it| &**it as _)));
@@ -348,7 +398,14 @@ pub(crate) fn entries(
     block: &[u8],
 ) -> Result<Vec<quorate_core::wire::Entry>, Failure> {
     let bytes_max = (row.bytes as usize).min(block.len().saturating_mul(255));
-    let mut bytes = lz4_flex::block::decompress(block, bytes_max).map_err(|why| damaged(name, why))?.into();
+    let bytes = lz4_flex::block::decompress(block, bytes_max).map_err(|why| damaged(name, why))?;
+    if row.certified.is_some_and(|digest| digest != Digest::of(&bytes)) {
+        return Err(damaged(
+            name,
+            format!("its entries of group {} are not those that the members have signed", row.group),
+        ));
+    }
+    let mut bytes = bytes.into();
     let entries =
         Vec::from_iter(std::iter::from_fn(|| quorate_replica::groups::unshipped::decode(&mut bytes)));
     let follow = |next: u64, entry: &quorate_core::wire::Entry| {
@@ -376,7 +433,7 @@ mod tests {
             let mut sealed = Vec::new();
             Recipients::parse(std::slice::from_ref(public)).unwrap().seal(
                 "log/1",
-                Vec::new(),
+                Contents::default(),
                 b"text",
                 &mut sealed,
             );

@@ -57,16 +57,18 @@ pub fn want_checkpoints(context: &Context, request: &Request) -> Response {
     Response::json(200, &serde_json::json!(Status { now_ms: now, ..status(directory) }))
 }
 
-/// `POST /backup/continuous/check`: whether this node can use the destination of a plan. With `?create`, it may be a new one.
-pub async fn check(context: &Context, request: &Request) -> Response {
-    let (Some(access), Ok(plan)) = (context.probe.groups(), serde_json::from_slice::<Plan>(&request.body))
-    else {
-        return Response::text(400, "the request is invalid; use `quorate ctl backup start`\n");
-    };
-    let (config, may_create) = (access.directory.config(), request.parameter("create").is_some());
+fn is_running(directory: &Directory, plan: &Plan) -> bool {
+    Plan::of(&directory.latest().catalog).is_some_and(|current| current.to == plan.to)
+}
+
+/// Fails unless this node can use the destination of a plan.
+pub(crate) async fn try_destination(
+    directory: &Directory,
+    plan: Plan,
+    may_create: bool,
+) -> std::io::Result<()> {
+    let (config, is_running) = (directory.config(), is_running(directory, &plan));
     let (cluster, name) = (config.cluster.id.to_string(), format!("{NODES}/check-{}", config.node.id));
-    let is_running =
-        Plan::of(&access.directory.latest().catalog).is_some_and(|current| current.to == plan.to);
     let try_all = move || -> Result<(), Failure> {
         Recipients::parse(&plan.recipients)?;
         let destination = Destination::parse(&plan.to, plan.credentials_file.as_deref())?;
@@ -77,7 +79,18 @@ pub async fn check(context: &Context, request: &Request) -> Response {
         destination.list(NODES)?;
         destination.delete(&name)
     };
-    if let Err(why) = env::unblock_apart(move || try_all().map_err(std::io::Error::other)).await {
+    env::unblock_apart(move || try_all().map_err(std::io::Error::other)).await
+}
+
+/// `POST /backup/continuous/check`: whether this node can use the destination of a plan. With `?create`, it may be a new one.
+pub async fn check(context: &Context, request: &Request) -> Response {
+    let (Some(access), Ok(plan)) = (context.probe.groups(), serde_json::from_slice::<Plan>(&request.body))
+    else {
+        return Response::text(400, "the request is invalid; use `quorate ctl backup start`\n");
+    };
+    let (may_create, is_running) =
+        (request.parameter("create").is_some(), is_running(&access.directory, &plan));
+    if let Err(why) = try_destination(&access.directory, plan, may_create).await {
         return Response::text(409, format!("{why}\n"));
     }
     // Compare again, because the volume may be a new one.

@@ -1,12 +1,13 @@
 //! [`Shipping`]: the state that the continuous backup's agent (its task on the admin thread) shares with the two workers, and the status that follows from it. One worker uploads the log, and the other takes checkpoints.
 
+use super::certificates::signer::Keys;
 use super::ledger::{Ledger, TAKEOVER_MS};
 use super::{Plan, Status};
 use quorate_core::base::{GroupId, SharedCounter, SortedMap, lock};
 use quorate_replica::groups::Directory;
 use quorate_replica::groups::backup_plan::{EventualClass, NamedGroup};
 use quorate_replica::groups::captures::Capture;
-use quorate_replica::probe::GroupAccess;
+use quorate_replica::probe::{GroupAccess, Probe};
 use quorate_replica::status::audit::now_ms;
 use quorate_replica::sync::bell::Bell;
 use std::sync::{Arc, Mutex};
@@ -14,6 +15,10 @@ use std::sync::{Arc, Mutex};
 /// A request that takes longer counts as a failure, and a checkpoint that waits this long releases the memory
 /// that it holds.
 const STALL_MS: u64 = 120_000;
+
+pub(super) fn describe_unsigned(group: u32) -> String {
+    format!("too few members of group {group} sign its entries; check that they run")
+}
 
 #[derive(Clone, Copy)]
 pub(super) enum Job {
@@ -72,6 +77,8 @@ pub(super) struct Signals {
 
 pub(super) struct Shipping {
     pub access: GroupAccess,
+    pub probe: Arc<dyn Probe>,
+    pub keys: Keys,
     /// The record of how far each group is shipped.
     pub ledger: Mutex<Ledger>,
     workers: [Worker; 2],
@@ -86,11 +93,13 @@ pub(super) struct Shipping {
 }
 
 impl Shipping {
-    pub fn new(access: GroupAccess, ledger: Ledger) -> Shipping {
+    pub fn new(access: GroupAccess, probe: Arc<dyn Probe>, ledger: Ledger) -> Shipping {
         let (workers, capture, signals, retention_error, failures, is_stopped) = Default::default();
         let (ledger, comparison_due_ms) = (Mutex::new(ledger), SharedCounter::new(now_ms()));
         Shipping {
             access,
+            probe,
+            keys: Keys::default(),
             ledger,
             workers,
             capture,
@@ -159,13 +168,18 @@ impl Shipping {
             *oldest = time.min(*oldest);
         }
         let state_error = self.error(Job::State, now);
+        let unsigned = ledger.unsigned_group(now, 2 * TAKEOVER_MS).map(describe_unsigned);
         let is_overdue = state_error.is_some() && self.comparison_due_ms.get() + alert_ms < now;
         Status {
             plan: Some(ledger.plan.clone()),
             restorable_ms,
             age_ms,
             gaps: ledger.gaps.clone(),
-            error: self.error(Job::Log, now).or(state_error).or(lock(&self.retention_error).clone()),
+            error: self
+                .error(Job::Log, now)
+                .or(state_error)
+                .or(unsigned)
+                .or(lock(&self.retention_error).clone()),
             unshipped_bytes: directory.storage().unshipped_bytes.get(),
             checkpoints_due: ledger.checkpoints_due(now).count(),
             is_comparing: self.is_comparison_wanted(),

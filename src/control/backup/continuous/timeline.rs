@@ -28,7 +28,18 @@ struct Group {
 }
 
 #[derive(Default)]
-pub(crate) struct Timeline(BTreeMap<u32, Group>);
+pub(crate) struct Timeline(BTreeMap<u32, Group>, Certified);
+
+/// Which groups need signatures is known only once the catalog is restored, so both views are kept until then.
+#[derive(Default)]
+struct Certified {
+    /// The groups as their signed rows alone show them.
+    groups: BTreeMap<u32, Group>,
+    /// The groups whose other rows are ignored.
+    required: BTreeSet<u32>,
+    /// The groups that have rows without signatures.
+    incomplete: BTreeSet<u32>,
+}
 
 /// The objects that restore a group: a checkpoint or else the empty state, and the entries that follow it
 /// without a hole.
@@ -56,6 +67,14 @@ pub(crate) struct Shortfall {
 }
 
 impl Group {
+    fn add(&mut self, object: usize, row: &Row) {
+        let known = self.rows.entry((row.first, row.last)).or_insert((*row, object));
+        known.0.through_ms = known.0.through_ms.max(row.through_ms);
+        self.is_eventual |= row.is_eventual;
+        self.named.extend(row.checkpoint_ms);
+        self.dropped_ms = self.dropped_ms.into_iter().chain(row.is_dropped.then_some(row.through_ms)).min();
+    }
+
     /// Follows the rows from `checkpoint`, or from the empty state, up to the first hole or the time `until`.
     fn route(&self, checkpoint: Option<Checkpoint>, until: u64) -> Route {
         let mut route =
@@ -121,19 +140,39 @@ impl Timeline {
         let mut groups = BTreeMap::<u32, Group>::new();
         checkpoints.iter().for_each(|it| groups.entry(it.group).or_default().checkpoints.push(*it));
         dropped.iter().for_each(|(id, time)| groups.entry(*id).or_default().dropped_ms = Some(*time));
-        Timeline(groups)
+        Timeline(groups, Certified::default())
     }
 
     pub fn add(&mut self, object: usize, rows: &[Row]) {
         for row in rows {
-            let group = self.0.entry(row.group).or_default();
-            let known = group.rows.entry((row.first, row.last)).or_insert((*row, object));
-            known.0.through_ms = known.0.through_ms.max(row.through_ms);
-            group.is_eventual |= row.is_eventual;
-            group.named.extend(row.checkpoint_ms);
-            group.dropped_ms =
-                group.dropped_ms.into_iter().chain(row.is_dropped.then_some(row.through_ms)).min();
+            let Timeline(groups, Certified { groups: signed, required, incomplete }) = self;
+            let (is_required, is_signed) = (required.contains(&row.group), row.certified.is_some());
+            if is_signed || !is_required {
+                groups.entry(row.group).or_default().add(object, row);
+            }
+            if is_signed && !is_required {
+                signed.entry(row.group).or_default().add(object, row);
+            }
+            incomplete.extend((!is_signed).then_some(row.group));
         }
+    }
+
+    /// From now on, only the group's signed rows count.
+    pub fn require_signatures(&mut self, id: u32) {
+        if self.1.required.insert(id) {
+            let (group, signed) =
+                (self.0.entry(id).or_default(), self.1.groups.remove(&id).unwrap_or_default());
+            *group = Group { checkpoints: std::mem::take(&mut group.checkpoints), ..signed };
+        }
+    }
+
+    pub fn requires_signatures(&self, id: u32) -> bool {
+        self.1.required.contains(&id)
+    }
+
+    /// The groups with rows that are ignored, because they lack signatures.
+    pub fn unsigned(&self) -> impl Iterator<Item = u32> {
+        self.1.required.intersection(&self.1.incomplete).copied()
     }
 
     /// The checkpoint and those that it may be a delta on.
@@ -188,7 +227,7 @@ impl Timeline {
 
     /// Leaves out the entries of an object that cannot be used.
     pub fn remove_entries(&mut self, object: usize) {
-        for group in self.0.values_mut() {
+        for group in self.0.values_mut().chain(self.1.groups.values_mut()) {
             group.rows.retain(|_, (row, other)| *other != object || row.last < row.first);
         }
     }

@@ -6,11 +6,15 @@
 pub(crate) mod search;
 
 use super::super::Progress;
-use super::objects::{self, Checkpoint, MARKER_MISSING, NODES, PARTS};
+use super::certificates::verifier::{self, Verification, Verifier};
+use super::download::{download, unwritable};
+use super::objects::{self, Checkpoint, Header, MARKER_MISSING, NODES, PARTS, Row};
 use super::{Destination, Failure, Identities, Kind, Timeline, failure, in_parallel, show_time};
+use quorate_core::wire::Entry;
 use search::Search;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 /// What a continuous backup holds.
 #[derive(Debug, Default, Serialize)]
@@ -25,6 +29,8 @@ pub struct Verified {
     pub bytes: u64,
     /// Whether any is encrypted.
     pub is_encrypted: bool,
+    /// Whether the signatures of its Byzantine-tolerant classes were checked.
+    pub is_verified: bool,
     /// A sentence for each object that is damaged. They do not count toward the spans.
     pub damaged: Vec<String>,
     /// A sentence for each object or part of the log that a restore would need but that is missing.
@@ -114,6 +120,67 @@ impl Verified {
         }
     }
 
+    /// Returns what checks the signatures, if the operator has named the cluster's first members.
+    fn verifier(
+        &mut self,
+        backup: (&Destination, &Identities),
+        verification: &Verification,
+    ) -> Result<Option<Verifier>, Failure> {
+        let (descriptions, errors) = verifier::read_descriptions(backup)?;
+        if !matches!(verification, Verification::Required(_)) {
+            let unchecked = "no signatures were checked; pass --founding FILE or --old-config FILE";
+            self.warnings.extend(verifier::claims_zero_trust(&descriptions).then(|| unchecked.into()));
+            return Ok(None);
+        } else if let Some(why) =
+            errors.into_iter().find(|why| descriptions.is_empty() && why.kind == Kind::Usage)
+        {
+            return Err(why);
+        }
+        let verifier = Verifier::new(verification, &descriptions)?;
+        verifier.as_ref().map(|it| it.confirm(descriptions, &|it| it.genesis.resolve().ok())).transpose()?;
+        self.is_verified = true;
+        Ok(verifier)
+    }
+
+    /// Leaves out the rows and checkpoints of Byzantine-tolerant groups that their members have not signed.
+    fn keep_signed(
+        &mut self,
+        (backup, verifier, scratch): ((&Destination, &Identities), &Verifier, &Path),
+        (timeline, checkpoints): (&mut Timeline, &[Checkpoint]),
+        progress: &mut dyn Progress,
+    ) -> Result<(), Failure> {
+        verifier.byzantine_groups().into_iter().for_each(|id| timeline.require_signatures(id));
+        self.warnings.extend(
+            timeline.unsigned().map(|id| verifier::unsigned(&format!("some of the log of group {id}"))),
+        );
+        let (directory, mut last) = (scratch.join("checkpoints"), Checkpoint::default());
+        let needing = Vec::from_iter(checkpoints.iter().filter(|it| timeline.requires_signatures(it.group)));
+        progress.begin(needing.len());
+        for checkpoint in needing {
+            if !checkpoint.needs(&std::mem::replace(&mut last, *checkpoint)) && directory.exists() {
+                std::fs::remove_dir_all(&directory).map_err(unwritable)?;
+            }
+            let chain = (checkpoint, &timeline.chain(checkpoint)[..]);
+            let unusable = match verifier.state(backup, checkpoint) {
+                Ok(None) => {
+                    self.warnings.push(verifier::unsigned(&checkpoint.name()));
+                    timeline.remove_checkpoint(checkpoint);
+                    None
+                }
+                Ok(digest) => download(backup, &directory, chain, digest, progress)?,
+                Err(why) if objects::is_unusable(&why) => Some((*checkpoint, why)),
+                Err(why) => return Err(why),
+            };
+            if let Some((link, why)) = unusable {
+                timeline.remove_checkpoint(&link);
+                // Retention may have deleted it meanwhile.
+                self.damaged.extend(Checkpoint::list(backup.0)?.contains(&link).then_some(why.message));
+            }
+            progress.step();
+        }
+        Ok(())
+    }
+
     /// Fills in the spans that can be restored, the gaps between them, and what is missing.
     fn add_times(&mut self, timeline: &Timeline, Listing { nodes, log, checkpoints }: &Listing) {
         // Clamp the spans, because a state that has long been unchanged is also valid for times before the
@@ -145,34 +212,48 @@ impl Verified {
     }
 }
 
-/// Without `identities`, it checks only the checksums of encrypted objects. `command` is the name of a command to search for, which
-/// `control::offline::continuous::search_scripts` completes. It fails if the destination cannot be read.
-pub fn verify(
+/// The entries of each row of an object.
+type Entries = Vec<(Row, Vec<Entry>)>;
+
+/// Checks an object, and returns its header, its length and its entries.
+fn read(
     (destination, identities): (&Destination, &Identities),
+    verifier: Option<&Verifier>,
+    name: &str,
+    needs_entries: bool,
+) -> Result<(Header, usize, Entries), Failure> {
+    let (mut header, payload, bytes) = identities.check(destination, name)?;
+    if needs_entries && payload.is_none() {
+        return Err(failure(
+            Kind::Usage,
+            "the backup is encrypted, so --find needs its private key; pass --identity FILE",
+        ));
+    }
+    verifier.iter().for_each(|it| it.certify_rows(identities, &mut header));
+    let blocks = payload.as_ref().map(|it| objects::blocks(name, &header.rows, it)).transpose()?;
+    let decode = |(row, block)| Ok((row, objects::entries(name, &row, block)?));
+    let entries = blocks.into_iter().flatten().map(decode).collect::<Result<_, Failure>>()?;
+    Ok((header, bytes, entries))
+}
+
+/// Without `identities`, it checks only the checksums of encrypted objects. `command` is the name of a command to search for, which
+/// `control::offline::continuous::search_scripts` completes. It fails if the destination cannot be read. To check signatures, it
+/// downloads one chain at a time into `scratch`.
+pub fn verify(
+    backup @ (destination, _): (&Destination, &Identities),
+    (verification, scratch): (&Verification, &Path),
     command: Option<&str>,
     progress: &mut dyn Progress,
 ) -> Result<Verified, Failure> {
     let mut search = command.map(Search::new).transpose()?;
     let (cluster, mut listing) = (objects::cluster(destination)?, Listing::read(destination)?);
     let (mut verified, mut rows, mut bad) = (Verified::default(), Vec::new(), BTreeMap::new());
-    let read = |name: &String| {
-        let (header, payload, bytes) = identities.check(destination, name)?;
-        if command.is_some() && payload.is_none() {
-            return Err(failure(
-                Kind::Usage,
-                "the backup is encrypted, so --find needs its private key; pass --identity FILE",
-            ));
-        }
-        let blocks = payload.as_ref().map(|it| objects::blocks(name, &header.rows, it)).transpose()?;
-        let decode = |(row, block)| Ok((row, objects::entries(name, &row, block)?));
-        let entries = blocks.into_iter().flatten().map(decode).collect::<Result<Vec<_>, Failure>>()?;
-        Ok((header, bytes, entries))
-    };
+    let verifier = verified.verifier(backup, verification)?;
     let names = listing.names();
     progress.begin(names.len());
     in_parallel(
         &names,
-        |name| Ok(read(name)),
+        |name| Ok(read(backup, verifier.as_ref(), name, command.is_some())),
         |name, outcome| {
             match outcome {
                 Err(why) if objects::is_unusable(&why) => _ = bad.insert(name.clone(), why),
@@ -208,6 +289,9 @@ pub fn verify(
     }
     let mut timeline = Timeline::new(&usable, &objects::list_dropped(destination)?);
     rows.iter().enumerate().for_each(|(object, rows)| timeline.add(object, rows));
+    if let Some(verifier) = &verifier {
+        verified.keep_signed((backup, verifier, scratch), (&mut timeline, &usable), progress)?;
+    }
     verified.check_chains(&now.checkpoints, &parts);
     verified.add_times(&timeline, &listing);
     Ok(Verified {

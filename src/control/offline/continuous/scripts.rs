@@ -5,9 +5,9 @@
 //! group. To reach a script, the search loads a checkpoint and replays the rows that follow it (a *route*),
 //! up to the script's slot (the *cut*).
 
-use super::{Extraction, Replay, describe, unwritable};
+use super::{Extraction, Initial, Replay, describe};
 use crate::backup::continuous::verify::search::{FOUND_MAX, Place, Search, shown};
-use crate::backup::continuous::{Destination, Identities, Verified};
+use crate::backup::continuous::{Destination, Identities, Verification, Verified};
 use crate::backup::{Progress, show_time};
 use crate::members::Failure;
 use quorate_core::base::{GroupId, SortedSet, lock};
@@ -48,6 +48,8 @@ pub fn search_scripts<S: AsRef<Path>, E: From<Failure>>(
         let wanted = Extraction {
             destination,
             identities,
+            // `verify` has reported what is not signed.
+            verification: &Verification::Skipped,
             until_ms: None,
             accepts_gaps: true,
             is_wanted,
@@ -65,12 +67,13 @@ impl Replay<'_> {
     fn search(&mut self, search: &mut Search, progress: &mut dyn Progress) -> Result<Vec<String>, Failure> {
         // Read the headers of all objects.
         while self.widen()? {}
-        let (mut known, mut warnings) = (self.read_nodes(None)?.0, Vec::new());
+        let initial = self.read_nodes(None)?;
+        let (mut known, mut warnings) = (initial.directory(), Vec::new());
         progress.begin(search.scripts.len());
         for (id, scripts) in std::mem::take(&mut search.scripts).into_iter().rev() {
             let (id, last_ms) = (GroupId(id), scripts.values().map(|(_, time)| *time).max().unwrap_or(0));
             if !known.latest().all.contains_key(&id) {
-                known = self.directory_at(last_ms, progress)?;
+                known = self.directory_at(&initial, last_ms, progress)?;
             }
             let unsearched = match known.latest().all.get(&id) {
                 Some(group) => self.search_group(group, scripts, search, progress)?,
@@ -85,8 +88,13 @@ impl Replay<'_> {
     }
 
     /// The groups that existed at a time.
-    fn directory_at(&mut self, time: u64, progress: &mut dyn Progress) -> Result<Directory, Failure> {
-        let (directory, _) = self.read_nodes(None)?;
+    fn directory_at(
+        &mut self,
+        initial: &Initial,
+        time: u64,
+        progress: &mut dyn Progress,
+    ) -> Result<Directory, Failure> {
+        let directory = initial.directory();
         let first = directory.latest().first().clone();
         self.until = time;
         self.prepare(std::slice::from_ref(&first), progress)?;
@@ -96,10 +104,7 @@ impl Replay<'_> {
 
     fn forget_route(&mut self, group: GroupId) -> Result<(), Failure> {
         self.routes.remove(&group);
-        match std::fs::remove_dir_all(self.directory_of(group)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(unwritable(error)),
-            _ => Ok(()),
-        }
+        self.remove_files(group)
     }
 
     /// Replays one group's scripts. `scripts` maps the first slot with a script in each row to the last such

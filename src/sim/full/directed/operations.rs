@@ -230,8 +230,18 @@ fn no_replica_leaves_the_named_nodes_when_a_spare_replaces_one() {
 }
 
 #[test]
-fn transfers_survive_the_death_of_each_coordinator_under_each_protocol() {
-    for protocol in [ProtocolKind::Raft, ProtocolKind::Paxos, ProtocolKind::MultiPaxos] {
+fn transfers_survive_the_death_of_each_coordinator() {
+    kill_each_coordinator(&[ProtocolKind::Raft]);
+}
+
+#[test]
+fn full_tier_transfers_survive_the_death_of_each_coordinator_under_paxos() {
+    kill_each_coordinator(&[ProtocolKind::Paxos, ProtocolKind::MultiPaxos]);
+}
+
+#[cfg(test)]
+fn kill_each_coordinator(protocols: &[ProtocolKind]) {
+    for &protocol in protocols {
         let mut world = bank(protocol);
         for node in 0..4 {
             keep_transferring(&mut world, 1000);

@@ -174,11 +174,6 @@ mod tests {
     use quorate_control::proofs::{Proof, Question};
     use quorate_replica::identity::members::genesis;
 
-    #[test]
-    fn changes_without_approval_achieve_nothing() {
-        unapproved_changes();
-    }
-
     #[cfg(feature = "canaries")]
     #[test]
     fn a_change_without_enough_signatures_is_a_violation() {

@@ -9,7 +9,16 @@ use std::time::Duration;
 
 #[test]
 fn several_front_ends_and_authenticators_keep_all_invariants_under_faults() {
-    for (seed, protocol) in (1..).zip([ProtocolName::Raft, ProtocolName::Pbft].repeat(2)) {
+    run_on_nine_cores([(2, ProtocolName::Pbft), (3, ProtocolName::Raft)]);
+}
+
+#[test]
+fn full_tier_several_front_ends_and_authenticators_keep_all_invariants_in_the_other_layouts() {
+    run_on_nine_cores([(1, ProtocolName::Raft), (4, ProtocolName::Pbft)]);
+}
+
+fn run_on_nine_cores(runs: [(u64, ProtocolName); 2]) {
+    for (seed, protocol) in runs {
         let mut swarm = Swarm::of(seed, &Options { protocol, groups: 2 < seed, ..Options::of(seed) });
         swarm.configure = |config| config.placement.cores = Cores::Number(9);
         World::run_swarm(seed, swarm, 10_000);

@@ -53,7 +53,7 @@ impl Ledger {
         // that log is old. An eventual group has no log, and always needs one.
         let is_worth_it =
             group.facts.is_owner || group.facts.is_eventual || self.is_expiring(group.seen_ms, now);
-        is_worth_it && self.has_changed(group) && (is_old || is_long)
+        is_worth_it && (group.lacks_signed_checkpoint() || self.has_changed(group) && (is_old || is_long))
     }
 
     /// The groups of which this node is to take a checkpoint, and whether it may try now.
@@ -69,7 +69,8 @@ impl Ledger {
     /// Whether the next checkpoint of its group may be a delta on `base`. Retention may delete any checkpoint
     /// but the newest.
     pub fn may_build_on(&self, base: &Checkpoint, now: u64) -> bool {
-        self.groups.get(&base.group).is_some_and(|Group { progress, facts, dropped_ms, left_ms, .. }| {
+        let group = self.groups.get(&base.group).filter(|it| !it.lacks_signed_checkpoint());
+        group.is_some_and(|Group { progress, facts, dropped_ms, left_ms, .. }| {
             let is_hosted = facts.replica.is_some() && dropped_ms.or(*left_ms).is_none();
             let is_newest =
                 (progress.checkpoint_ms, progress.checkpoint_node) == (base.taken_ms, base.node.into());
@@ -96,6 +97,7 @@ impl Ledger {
                 checkpoint_timestamp_ms: timestamp_ms,
                 checkpoint_node: node.into(),
                 checkpoint_log_bytes: known.log_bytes,
+                is_checkpoint_signed: false,
                 start_ms: first_ms,
                 oldest_ms: first_ms,
                 ..*known

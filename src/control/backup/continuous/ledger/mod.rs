@@ -13,18 +13,22 @@ mod checkpoints;
 mod progress;
 mod report;
 mod rows;
+mod signatures;
 mod stretches;
 #[cfg(test)]
 mod tests;
 
 pub(super) use checkpoints::EVENTUAL_CHECKPOINT_MS;
 pub(super) use progress::Progress;
+pub(super) use signatures::Review;
 pub(super) use stretches::Stretch;
 
 use super::Plan;
+use super::certificates::Signers;
 use progress::FOREVER_MS;
 use quorate_core::base::{Arrange, GROUP_ONE, NodeId, NodeSet, SharedCounter, SortedMap};
 use quorate_replica::groups::unshipped::Unshipped;
+use std::sync::Arc;
 
 /// A node that is silent, or behind its peers, for this long leaves its groups to those peers.
 pub(super) const TAKEOVER_MS: u64 = 5000;
@@ -62,6 +66,8 @@ pub(super) struct Active {
     /// Whether the group serves keys. Otherwise a resize is filling it, or has replaced it.
     pub is_owner: bool,
     pub replica: Option<Replica>,
+    /// Set if what is shipped of the group needs signatures.
+    pub signers: Option<Arc<Signers>>,
 }
 
 /// The last report of a node.
@@ -109,6 +115,13 @@ struct Group {
     unrecorded_ms: u64,
     /// When a checkpoint may be tried again.
     retry_ms: u64,
+    /// Since when too few members have signed this node's rows, and since when they have said that they cannot.
+    unsigned_ms: Option<u64>,
+    refused_ms: Option<u64>,
+    /// The entries up to this slot are not shipped, because too few members have them.
+    skipped: u64,
+    /// Whether this node, while leaving, has given up on signatures for a row without entries.
+    is_closed: bool,
 }
 
 impl Group {
@@ -128,6 +141,8 @@ impl Group {
                 let is_needed = |it: &Replica| now < left_ms + LINGER_MS || it.entries.has(slot + 1);
                 let former = self.facts.replica.take().filter(|it| facts.replica.is_none() && is_needed(it));
                 self.left_ms = former.as_ref().map(|_| left_ms);
+                // A replica that has left still needs signatures for its last entries.
+                facts.signers = facts.signers.or(self.facts.signers.take().filter(|_| former.is_some()));
                 facts.replica = facts.replica.or(former);
                 self.facts = facts;
             }
@@ -137,6 +152,8 @@ impl Group {
         let Some(replica) = &self.facts.replica else { return lingers };
         let applied = replica.applied.get();
         replica.entries.trim(self.progress.slot);
+        // Another node has taken over.
+        self.unsigned_ms.take_if(|since| *since <= self.progress.through_ms);
         replica.entries.free_spares(now);
         let ahead = self.peers.values().map(|peer| peer.applied).max().filter(|slot| applied < *slot);
         let earlier = self.behind.filter(|(slot, _)| applied < *slot);

@@ -18,6 +18,8 @@ pub(in super::super) struct Progress {
     pub checkpoint_timestamp_ms: u64,
     pub checkpoint_node: u64,
     pub checkpoint_log_bytes: u64,
+    /// Whether enough members have signed the newest checkpoint.
+    pub is_checkpoint_signed: bool,
     /// Every time from `start_ms` to `covered_ms` can be restored. `covered_slot` is the value of `slot` at
     /// `covered_ms`.
     pub start_ms: u64,

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! `since` is the start of the backup, and `begun` that of the sender's ledger. The gaps are time spans that
-//! cannot be restored. `rank` is the sender's fitness to ship the group. The last list has *stretches*, runs
+//! cannot be restored. `rank` is the sender's fitness to ship the group, with the bit `SIGNED`. The last list has *stretches*, runs
 //! of log objects from one node. Everything from `END` on is optional, because release 0.3.0 did not write
 //! it.
 
@@ -15,6 +15,8 @@ use bytes::{Buf, BufMut};
 use quorate_core::base::NodeId;
 
 const END: [u8; 13] = [0xff; 13];
+/// Set from feature level 6 on, if the newest checkpoint is signed.
+const SIGNED: u8 = 0x80;
 const ROWS_PER_REPORT: usize = 110;
 /// A report has this many of the sender's newest stretches, and as many of all stretches in rotation.
 const STRETCHES_PER_REPORT: usize = 6;
@@ -44,10 +46,10 @@ fn take_rows(bytes: &mut &[u8]) -> Option<Vec<Row>> {
     let mut rows = Vec::new();
     while !bytes.is_empty() && !bytes.starts_with(&END) {
         let (group, rank, applied) = (bytes.try_get_u32_le().ok()?, bytes.try_get_u8().ok()?, number(bytes)?);
-        let mut progress = Progress::default();
+        let mut progress = Progress { is_checkpoint_signed: rank & SIGNED != 0, ..Progress::default() };
         fill(progress.fields(), bytes)?;
         progress.covered_slot = if progress.is_continuous() { progress.slot } else { 0 };
-        rows.push(Row { group, rank, applied, progress });
+        rows.push(Row { group, rank: rank & !SIGNED, applied, progress });
     }
     Some(rows)
 }
@@ -76,7 +78,8 @@ impl Ledger {
         self.gaps.iter().flatten().for_each(|time| out.put_u64_le(*time));
         for (id, group) in groups {
             out.put_u32_le(**id);
-            out.push(if self.leaving_ms.is_some() { 0 } else { self.rank(group, now) });
+            let rank = if self.leaving_ms.is_some() { 0 } else { self.rank(group, now) };
+            out.push(rank | if group.progress.is_checkpoint_signed { SIGNED } else { 0 });
             out.put_u64_le(group.facts.replica.as_ref().map_or(0, super::Replica::last));
             { group.progress }.fields().into_iter().for_each(|field| out.put_u64_le(*field));
         }

@@ -16,7 +16,7 @@ use quorate_core::base::{Arrange, NodeId, SharedCounter};
 use quorate_replica::groups::unshipped::Run;
 use std::sync::Arc;
 
-const OBJECT_BYTES: usize = 8 << 20;
+pub(super) const OBJECT_BYTES: usize = 8 << 20;
 /// A group gets a read barrier when nothing else shows that it was idle for this long.
 const UNCONFIRMED_MS_MAX: u64 = 3000;
 const BARRIER_RETRY_MS: u64 = 2000;
@@ -102,7 +102,9 @@ impl Ledger {
     fn ships(&self, id: u32, group: &Group, replica: &Replica, now: u64) -> bool {
         let Progress { slot, through_ms, .. } = group.progress;
         if group.left_ms.is_some() || through_ms == FOREVER_MS {
-            return replica.is_sound && replica.entries.has(slot + 1);
+            // Entries that no other member has were not acknowledged by a Byzantine-tolerant group.
+            let is_surplus = through_ms == FOREVER_MS && group.facts.signers.is_some();
+            return replica.is_sound && !is_surplus && replica.entries.has(slot.max(group.skipped) + 1);
         }
         if self.leaving_ms.is_some() {
             return replica.is_sound && group.can_continue(replica);
@@ -124,12 +126,16 @@ impl Ledger {
         space: usize,
         now: u64,
     ) -> (Row, Vec<Arc<Run>>) {
-        let (slot, is_eventual) = (group.progress.slot, group.facts.is_eventual);
+        let (slot, is_eventual) = (group.progress.slot.max(group.skipped), group.facts.is_eventual);
         // The order matters: an entry that a barrier has seen is recorded before the replica is read.
         let idle_ms = self.idle_through(group, slot.max(replica.last()), now);
         let applied = if is_eventual { slot } else { replica.last() };
         let runs = replica.entries.after(slot, space);
         let (first, last) = match (runs.first(), runs.last()) {
+            // The other members no longer have what is shipped, so they could not sign it.
+            (Some(first), Some(last)) if group.facts.signers.is_some() => {
+                (first.first.max(slot + 1), last.last)
+            }
             (Some(first), Some(last)) => (first.first, last.last),
             _ if space == 0 => (slot + 1, slot),
             _ => (slot.max(applied) + 1, slot.max(applied)),
@@ -155,6 +161,7 @@ impl Ledger {
             is_eventual,
             checkpoint_ms: (is_eventual && group.facts.is_owner && 0 < checkpoint_ms)
                 .then_some(checkpoint_ms),
+            certified: None,
         };
         (row, runs)
     }
@@ -208,7 +215,12 @@ impl Ledger {
             Some(is_awaited || self.flush_ms <= self.idle_through(group, last, now))
         };
         let is_open = |it: &&Group| {
-            !it.facts.is_eventual && it.left_ms.is_none() && it.progress.through_ms < self.flush_ms
+            let has_signers =
+                !it.is_closed && it.unsigned_ms.is_none_or(|since| now < since + TAKEOVER_MS / 2);
+            has_signers
+                && !it.facts.is_eventual
+                && it.left_ms.is_none()
+                && it.progress.through_ms < self.flush_ms
         };
         self.groups.values().filter(is_open).any(|group| can_complete(group) == Some(true))
     }

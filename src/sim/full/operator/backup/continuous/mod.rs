@@ -11,7 +11,7 @@ use crate::full::world::MS;
 use crate::full::{Swarm, World};
 use crate::violation::{fail, hold};
 use bucket::{ADDRESS, Bucket};
-use quorate_control::backup::continuous::{self, Identities, PATH, Plan, Status};
+use quorate_control::backup::continuous::{self, Anchor, Identities, PATH, Plan, Status, Verification};
 use quorate_control::backup::file::Reader;
 use quorate_control::members::nodes::admins;
 use quorate_control::members::survey::{Survey, Target};
@@ -60,6 +60,8 @@ struct Run {
     /// The age at which the bucket's lifecycle rule deletes an object.
     lifetime_ms: u64,
     restores: u64,
+    /// Whether the last restore has checked signatures.
+    was_verified: bool,
 }
 
 /// `quorate ctl backup start`.
@@ -114,6 +116,7 @@ impl Run {
             class_claims: Vec::new(),
             lifetime_ms: 2 * retention_ms,
             restores: 0,
+            was_verified: false,
         };
         // Random faults may keep a group without a quorum for any time, so such a run is checked once they have ended.
         if has_faults {
@@ -217,11 +220,12 @@ impl Run {
         Acknowledged { violate, counters, histories: spread.map_or_default(|it| it.histories.clone()) }
     }
 
-    fn restore(&mut self, claim: u64, with_eventual: bool) {
+    fn extract(&self, claim: u64, verification: &Verification) -> Result<Vec<u8>, Failure> {
         let (scratch, mut file) = (Scratch::new("simulated-restore"), Cursor::new(Vec::new()));
         let wanted = Extraction {
             destination: &self.bucket.reader(),
             identities: &Identities::default(),
+            verification,
             until_ms: Some(claim),
             accepts_gaps: false,
             is_wanted: &|_, _| true,
@@ -229,15 +233,28 @@ impl Run {
             cache_bytes: 1 << 30,
         };
         let genesis = (&self.world.common.config, &self.world.common.sizes);
-        let extracted = extract_from(&wanted, Some(genesis), &mut file, &mut ()).map(drop);
+        extract_from(&wanted, Some(genesis), &mut file, &mut ()).map(|_| file.into_inner())
+    }
+
+    fn restore(&mut self, claim: u64, with_eventual: bool) {
+        let (config, catalog) = (&self.world.common.config, self.world.catalog());
+        let verified = catalog
+            .has_byzantine_group()
+            .then(|| self.extract(claim, &Verification::Required(Anchor::of(config))));
+        // After a switch of protocol, a class has nothing that its members have signed until its next checkpoint.
+        let has_switched = catalog.classes.iter().any(|class| class.era != Default::default());
+        let verified = verified.filter(|outcome| outcome.is_ok() || !has_switched);
+        self.was_verified = verified.is_some();
+        let extracted = verified.unwrap_or_else(|| self.extract(claim, &Verification::Skipped));
         hold!(
             RESTORABLE,
             extracted.is_ok(),
-            "{claim} at {} ms: {extracted:?}\n{:?}",
+            "{claim} at {} ms: {:?}\n{:?}",
             self.now_ms(),
+            extracted.as_ref().err(),
             self.statuses()
         );
-        let (file, expected) = (file.into_inner(), self.expected(claim, with_eventual));
+        let (file, expected) = (extracted.unwrap_or_default(), self.expected(claim, with_eventual));
         let manifest =
             Reader::new(&file[..], "backup".as_ref()).expect("it was just written").header.manifest;
         self.world.check_source((&manifest, Source::File(file)), (NodeSet::default(), &[]), expected);

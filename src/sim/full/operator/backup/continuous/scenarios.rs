@@ -5,14 +5,19 @@ use crate::full::{GroupMix, Swarm, World};
 use crate::options::{Faults, Options, ProtocolName};
 use quorate_catalog::Definition;
 use quorate_consensus::ProtocolKind;
+use quorate_core::base::GroupId;
+use quorate_core::wire::{Entry, EntryKind};
+use quorate_replica::groups::unshipped::{self, Budget};
 
 const HOUR_MS: u64 = 3_600_000;
 
 fn begin_with(protocol: ProtocolKind, retention_ms: u64) -> Run {
-    let options = Options { faults: Faults::NONE, nodes: Some(3), ..Options::of(0) };
+    let nodes = if protocol.capabilities().is_byzantine() { 4 } else { 3 };
+    let options = Options { faults: Faults::NONE, nodes: Some(nodes), ..Options::of(0) };
     let mut swarm = Swarm::of(0, &options.with_operations());
+    let pbft = swarm.groups.take().and_then(|mix| mix.pbft).filter(|_| nodes == 4);
     swarm.groups =
-        Some(GroupMix { switches: true, ..GroupMix::of(vec![Definition::new("a", protocol, "a:")]) });
+        Some(GroupMix { switches: true, pbft, ..GroupMix::of(vec![Definition::new("a", protocol, "a:")]) });
     (swarm.protocol, swarm.pbft, swarm.regions, swarm.skew_ms) = (ProtocolName::Raft, None, 0, 1);
     Run::begin(0, swarm, retention_ms, false)
 }
@@ -30,6 +35,32 @@ impl World {
             run.run_for(15_000);
             run.world.end_outages();
             run.catch_up();
+        }
+    }
+
+    /// One member of a PBFT class after another empties the entries that it keeps for the backup.
+    pub fn backup_from_a_lying_node() {
+        let mut run = begin_with(ProtocolKind::Pbft, HOUR_MS);
+        run.check_every_ms = 0;
+        for node in 0..4 {
+            for _ in 0..40 {
+                run.step();
+                run.world.empty_unshipped(node);
+            }
+            run.catch_up();
+        }
+        assert!(run.was_verified && !run.status().gaps.is_empty());
+    }
+
+    fn empty_unshipped(&self, node: usize) {
+        let directory = &self.nodes[node].instance.as_ref().expect("no node is down").directory;
+        let (entries, mut bytes) = (&directory.latest().all[&GroupId(2)].usage.unshipped, Vec::new());
+        unshipped::copy(&entries.after(0, usize::MAX), &mut bytes);
+        entries.clear();
+        let (budget, mut bytes) =
+            (Budget { used: directory.storage().unshipped_bytes.clone(), limit: u64::MAX }, bytes.into());
+        while let Some(entry) = unshipped::decode(&mut bytes) {
+            entries.record(&Entry { kind: EntryKind::Empty, body: Default::default(), ..entry }, &budget);
         }
     }
 }
@@ -96,8 +127,19 @@ mod tests {
         }
     }
 
+    /// In this seed, a transaction has run in one partition while it still waits for its locks in the other.
     #[test]
     fn operations_and_orderly_restarts_leave_no_gap_beside_all_seven_kinds_of_class() {
+        operate_beside_all_kinds(&[2]);
+    }
+
+    /// In seed 7, a script has committed in one partition before it has run in the other.
+    #[test]
+    fn full_tier_operations_and_orderly_restarts_leave_no_gap_in_further_seeds() {
+        operate_beside_all_kinds(&[0, 7]);
+    }
+
+    fn operate_beside_all_kinds(usual: &[u64]) {
         let has_all =
             |it: &Swarm| it.initial() == 5 && it.groups.as_ref().is_some_and(|mix| mix.classes.len() == 7);
         let steps: [(&[Operation], _); 5] = [
@@ -107,9 +149,7 @@ mod tests {
             (&[Resize], "resize"),
             (&[Move], "move"),
         ];
-        // In seed 2, a transaction has run in one partition while it still waits for its locks in the other.
-        // In seed 7, a script has committed in one partition before it has run in the other.
-        for seed in seeds(&[0, 2, 7]) {
+        for seed in seeds(usual) {
             with_stand_in(|| {
                 let mut run = begin(seed, Faults::NONE, has_all);
                 run.check_every_ms = 5000;
@@ -120,7 +160,8 @@ mod tests {
                 run.restart_in_order(&[1]);
                 run.restart_in_order(&Vec::from_iter(0..run.world.nodes.len()));
                 assert_eq!(run.catch_up().gaps, [[0; 2]; 0]);
-                assert!(5 < run.restores);
+                run.restore(run.checked_claim, false);
+                assert!(5 < run.restores && run.was_verified);
             });
         }
     }
