@@ -57,7 +57,15 @@ pub fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
 
 /// Whether all of `text` matches `pattern`. Returns false if the steps in `left` run out.
 fn matches(pattern: &[u8], text: &[u8], left: &mut usize) -> bool {
-    let (mut p, mut t) = (0, 0);
+    // Most patterns begin with literals, and most texts differ there. Each of these bytes is a step.
+    let is_literal = |byte: &u8| !matches!(byte, b'*' | b'?' | b'[' | b'\\');
+    let common = pattern.iter().zip(text).take_while(|(own, other)| own == other && is_literal(own)).count();
+    let (mut p, mut t) = (common, common);
+    *left = left.saturating_sub(common);
+    if pattern.get(p).is_some_and(is_literal) {
+        *left = left.saturating_sub(usize::from(t < text.len()));
+        return false;
+    }
     // After the last `*`: the rest of the pattern, and where in the text it is tried next.
     let mut retry = None;
     while 0 < *left {

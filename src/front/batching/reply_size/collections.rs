@@ -15,6 +15,14 @@ fn parse_i64(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
+/// The most positions between the two bounds that follow a key.
+pub(super) fn range_len<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> u64 {
+    match args.nth(1).and_then(parse_i64).zip(args.next().and_then(parse_i64)) {
+        Some((start, stop)) if (start < 0) == (stop < 0) => stop.abs_diff(start).saturating_add(1),
+        _ => u64::MAX,
+    }
+}
+
 impl Largest {
     #[inline(never)]
     pub(super) fn collection<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> u64 {
@@ -26,10 +34,6 @@ impl Largest {
             rest.nth(1 + skipped).and_then(parse_i64).and_then(|count| u64::try_from(count).ok())
         };
         let has = |name: &str| args.clone().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
-        let by_rank = || match number(1).zip(number(2)) {
-            Some((start, stop)) if (start < 0) == (stop < 0) => stop.abs_diff(start).saturating_add(1),
-            _ => u64::MAX,
-        };
         let by_bounds = || option("LIMIT", 1).unwrap_or(UNCOUNTED);
         let count = match op {
             Zmscore | Smismember => return SMALL_BYTES * args.clone().count() as u64,
@@ -46,7 +50,7 @@ impl Largest {
             }
             Zrange if has("BYSCORE") || has("BYLEX") => by_bounds(),
             Zrangebyscore | Zrevrangebyscore | Zrangebylex | Zrevrangebylex => by_bounds(),
-            Lrange | Zrange | Zrevrange => by_rank(),
+            Lrange | Zrange | Zrevrange => range_len(args.clone()),
             Sscan | Zscan => option("COUNT", 0).unwrap_or(0).max(SCANNED_MIN),
             Sort | SortRo | Georadius | Georadiusbymember if op.keys(args.clone()).nth(1).is_some() => {
                 return SMALL_BYTES;

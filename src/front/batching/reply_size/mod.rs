@@ -218,7 +218,8 @@ impl Largest {
         let key = || args.clone().next().unwrap_or_default();
         let string = || self.string(key()) + SMALL_BYTES;
         let bytes = match op {
-            Get | Getrange | Getdel | Getex | Getset | Hget => string(),
+            Get | Getdel | Getex | Getset | Hget => string(),
+            Getrange => self.string(key()).min(collections::range_len(args.clone())) + SMALL_BYTES,
             // With the option `GET`, it returns the old value.
             Set if args.clone().nth(2).is_some() => string(),
             Hmget | Hgetex | Hgetdel => string() * (1 + args.clone().count()) as u64,
@@ -320,8 +321,11 @@ impl Largest {
                 if args.clone().count() < 3
                     || args.clone().next().is_some_and(|it| it.eq_ignore_ascii_case(b"CONSUMERS")) =>
             {
-                LISTED
+                // A stream's summary has two entries. The row of a group or consumer is a tenth of that.
+                2 + LISTED / 10
             }
+            Op::Xclaim => args.clone().count().saturating_sub(4) as u64,
+            Op::Xautoclaim => LISTED,
             _ => UNCOUNTED,
         });
         let of_stream =

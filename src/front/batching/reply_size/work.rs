@@ -60,10 +60,12 @@ impl Largest {
             Op::Pfcount => args.map(|key| self.string(key).min(SPARSE_BYTES)).sum(),
             Op::Pfmerge => SPARSE_BYTES * (2 + args.count() as u64),
             Op::Sort | Op::SortRo => {
+                let is_reply = op.keys(args.clone()).nth(1).is_none();
                 let mut pairs = args.clone().zip(args.skip(1));
                 let keeps_order =
                     pairs.any(|(name, by)| name.eq_ignore_ascii_case(b"BY") && !by.contains(&b'*'));
-                UNKNOWN_WORK + if keeps_order { 0 } else { 8 * self.stored_record(key) }
+                // Without sorting, it reads only what it returns.
+                if keeps_order && is_reply { 0 } else { UNKNOWN_WORK + 8 * self.stored_record(key) }
             }
             _ if op.group() == Group::Geo => self.stored_record(key).min(SEARCH_WORK_MAX),
             Op::Copy => self.stored_record(key),

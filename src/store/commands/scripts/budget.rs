@@ -44,6 +44,8 @@ pub(super) const HOOK_INSTRUCTIONS: u32 = 100;
 const GARBAGE_BYTES_MIN: usize = 4 * MIB;
 /// A string that looks like a number for this many bytes adds a step to each instruction.
 const NUMERIC_BYTES: usize = 256;
+/// While the limits are lifted, one in so many charges reads the meter.
+const METER_PERIOD: u32 = 16;
 
 pub(super) struct Budget {
     steps: Cell<u64>,
@@ -61,6 +63,8 @@ pub(super) struct Budget {
     live: Cell<usize>,
     /// Whether `charge` alone enforces the limits at the moment. `None` below feature level 6, where it never does.
     is_lifted: Option<Cell<bool>>,
+    /// The charges since the limits were lifted.
+    charges: Cell<u32>,
 }
 
 impl Budget {
@@ -74,6 +78,7 @@ impl Budget {
             baseline: Cell::new(0),
             used: Cell::new(0),
             live: Cell::new(0),
+            charges: Cell::new(0),
             is_lifted: (level::V6 <= level).then(Cell::default),
         }
     }
@@ -103,10 +108,11 @@ impl Budget {
         self.is_lifted.as_ref().is_some_and(Cell::get)
     }
     /// Runs a native function without Lua's own limits, under which `mlua` makes a protected call for each operation. The
-    /// function must charge for each value, so it overshoots a limit by one at most.
+    /// function must charge for each value, so it overshoots a limit by a few at most.
     pub fn lifted<R>(&self, lua: &Lua, body: impl FnOnce() -> mlua::Result<R>) -> mlua::Result<R> {
         let Some(is_lifted) = &self.is_lifted else { return body() };
         is_lifted.set(true);
+        self.charges.set(0);
         let result = self.add(0).and_then(|()| lua.set_memory_limit(0)).and_then(|_| body());
         is_lifted.set(false);
         self.limit_memory(lua).and_then(|()| self.add(0)).and(result)
@@ -175,9 +181,15 @@ impl Budget {
     }
 
     fn add(&self, steps: u64) -> mlua::Result<()> {
-        self.stop_meter();
+        let reads_meter = !self.is_lifted() || self.charges.get().is_multiple_of(METER_PERIOD);
+        self.charges.update(|count| count.wrapping_add(1));
+        if reads_meter {
+            self.stop_meter();
+        }
         self.steps.set(self.steps.get().saturating_add(steps));
-        self.start_meter();
+        if reads_meter {
+            self.start_meter();
+        }
         if self.is_exhausted() { Err(mlua::Error::runtime("out of steps")) } else { Ok(()) }
     }
 }
