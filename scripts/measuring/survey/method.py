@@ -21,6 +21,8 @@ END = b"end-of-round"
 # A pipeline is lengthened until it takes this much CPU time, or has this many items.
 ROUND_SECONDS_MIN, DEPTH_MAX = 0.002, 256
 ROUNDS, ITEM_SECONDS = 5, 0.1
+# A server without clients that uses this share of a core is doing background work.
+BUSY_RATE = 0.2
 
 Line = str | Command
 
@@ -139,11 +141,15 @@ class Survey:
             name, _, text = line.rpartition(": ")
             name = name or " + ".join(command.split()[0] for command in text.split("; "))
             for server in self.servers:
-                self.note(name, server.side, self._cost(server, text, values))
+                uniques = itertools.count()
+                cost = self._cost(server, text, values, uniques)
+                # A snapshot that earlier items have caused would count for this one.
+                if not self.setup.is_smoke and server.rate(0.01) > BUSY_RATE:
+                    server.await_calm()
+                    cost = self._cost(server, text, values, uniques)
+                self.note(name, server.side, cost)
 
-    def _cost(self, server: Server, text: str, values: dict[str, str | bytes]) -> float:
-        uniques = itertools.count()
-
+    def _cost(self, server: Server, text: str, values: dict[str, str | bytes], uniques: Iterator[int]) -> float:
         def one_round(depth: int) -> float:
             chosen = (random.randrange(1, max(2, self.size - 10)) for _ in range(depth))
             lines = (text.format(i=i, j=i + 9, m=self.size // 2, n=self.size, last=self.size - 1, u=next(uniques)) for i in chosen)

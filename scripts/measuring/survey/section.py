@@ -57,7 +57,7 @@ def _beside_redis(setup: Setup) -> Iterator[tuple[Sandbox, ExitStack, Server]]:
 def _surveyed(setup: Setup, servers: Sequence[Server], family: Family, labels: Sequence[str] = ("small", "large")) -> Report:
     for server in servers:
         server.await_calm()
-        server.idle_rate = server.rate(0.1 if setup.is_smoke else 1)
+        server.idle_rate = min(server.rate(0.05 if setup.is_smoke else 1) for _ in range(2))
     items: dict[str, dict[str, dict[str, float]]] = {}
     sizes = dict(zip(("small", "large"), SMOKE_SIZES if setup.is_smoke else SIZES, strict=True))
     for label in labels:

@@ -5,8 +5,6 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::OnceLock;
 
 const SMALL_BYTES_MAX: usize = 1024;
-/// The sizes of the store's chunks of large values with their keys. Unlike a buffer, such a block is filled at once.
-const CHUNK_BYTES: std::ops::Range<usize> = (64 << 10) + 1..(64 << 10) + 256;
 
 /// The function that returns mimalloc's free pages to the kernel. It is set at the first small allocation, so
 /// a program with another allocator does not link mimalloc.
@@ -33,30 +31,12 @@ fn small() -> MiMalloc {
     MiMalloc
 }
 
-/// Maps the pages of a chunk for which the heap has just grown. One call costs half as much as a fault for each page.
-fn populated(block: *mut u8, bytes: usize) -> *mut u8 {
-    // SAFETY: `sbrk(0)` only reads the end of the heap, and populating changes no contents. Kernels before 5.14 refuse it.
-    unsafe {
-        if CHUNK_BYTES.contains(&bytes) && libc::sbrk(0).addr().wrapping_sub(block.addr()) < 4 * bytes {
-            let offset = block.addr() % super::process::page_bytes();
-            libc::madvise(block.wrapping_sub(offset).cast(), offset + bytes, libc::MADV_POPULATE_WRITE);
-        }
-    }
-    block
-}
-
 // The methods are not `inline`, because the crate that installs them is optimised for size.
 // SAFETY: callers pass the size that a block has, so each block returns to the allocator that it came from.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's contract is the same.
-        unsafe {
-            if is_small(layout.size()) {
-                small().alloc(layout)
-            } else {
-                populated(System.alloc(layout), layout.size())
-            }
-        }
+        unsafe { if is_small(layout.size()) { small().alloc(layout) } else { System.alloc(layout) } }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
