@@ -29,6 +29,7 @@ mod feature_level;
 mod features;
 mod files;
 mod flame_graph;
+mod founding;
 mod groups;
 mod healing;
 mod import;

@@ -2,8 +2,8 @@
 
 use crate::audit::{fetch, from_any};
 use crate::exit::{Exit, Failure};
+use crate::founding::read_founding;
 use crate::groups::Target;
-use crate::organisations::read_founding;
 use crate::output::Output;
 use clap::{ArgGroup, Args};
 use quorate_control::backup::show_time;

@@ -4,6 +4,7 @@ pub mod adapt;
 pub mod audit;
 pub mod backup;
 pub mod detection;
+pub mod epochs;
 mod failure;
 pub mod healing;
 pub mod leader_regions;

@@ -68,7 +68,7 @@ impl KeyArgs {
     pub fn verification(&self, usual: Verification) -> Result<Verification, Failure> {
         Ok(match (&self.founding, &self.old_config) {
             (Some(file), _) => {
-                let founding = crate::organisations::read_founding(file, None)?;
+                let founding = crate::founding::read_founding(file, None)?;
                 Verification::Required(Anchor::new(founding.cluster(), &founding.members(), true))
             }
             (_, Some(file)) => Verification::Required(Anchor::of(&crate::settings::read(file)?)),

@@ -7,8 +7,9 @@ mod create;
 pub(crate) mod govern;
 mod join;
 
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::files::write_new;
+use crate::founding::{read, read_founding};
 use crate::operator_key::read_key;
 use crate::output::Output;
 use clap::Subcommand;
@@ -16,12 +17,9 @@ use quorate_control::organisations::Proposal;
 use quorate_control::organisations::founding::Founding;
 use quorate_control::organisations::profile::Profile;
 use quorate_core::base::hex::to_hex;
-use quorate_runtime::config::{text_file, units};
+use quorate_runtime::config::units;
 use serde_json::json;
 use std::path::{Path, PathBuf};
-
-/// Above the founding document of the largest cluster.
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum OrgCommand {
@@ -75,33 +73,12 @@ pub(crate) enum ProposalCommand {
     },
 }
 
-fn read<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<T, Failure> {
-    let text = text_file::read(path, FILE_BYTES_MAX).map_err(|error| Failure::io(path, "read it", &error))?;
-    parse(&text).map_err(|why| Failure::usage(format!("{}: {why}", path.display())))
-}
-
 fn read_profile(path: &Path) -> Result<Profile, Failure> {
     read(path, Profile::parse)
 }
 
 fn read_proposal(path: &Path) -> Result<Proposal, Failure> {
     read(path, |text| Proposal::parse(text).map_err(|why| why.message))
-}
-
-/// Reads a founding document, and compares its hash with the one that the organisations have agreed on.
-pub(crate) fn read_founding(path: &Path, hash: Option<&str>) -> Result<Founding, Failure> {
-    let founding = read(path, Founding::parse)?;
-    let actual = to_hex(&founding.hash());
-    match hash.map(str::trim).filter(|hash| !hash.eq_ignore_ascii_case(&actual)) {
-        Some(other) => Err(Failure::new(
-            Exit::CheckFailed,
-            format!(
-                "{} has the hash {actual}, not {other}; get the document again from an organisation that you trust",
-                path.display()
-            ),
-        )),
-        None => Ok(founding),
-    }
 }
 
 fn print_founding(founding: &Founding, output: Output) {

@@ -6,7 +6,6 @@
 //! A path in the store's Merkle tree would not do. Its leaves are hashes of whole buckets, so a verifier would need the
 //! neighbouring records, and a hash for each record would slow every write.
 
-pub mod history;
 pub mod node;
 
 use base64::prelude::{BASE64_STANDARD, Engine};

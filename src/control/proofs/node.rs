@@ -1,6 +1,7 @@
 //! A node's side of proofs: it asks a question and collects the signatures, or signs what its replica has answered.
 
-use super::{Proof, Question, Statement, history, is_signed};
+use super::{Proof, Question, Statement, is_signed};
+use crate::epochs;
 use crate::members::nodes::admins;
 use crate::members::poll::{Answers, object, poll};
 use crate::members::{Failure, Kind, signed};
@@ -134,7 +135,7 @@ pub async fn prove(context: &Context, access: &GroupAccess, question: Question) 
         )));
     }
     let mut chain = initial_chain(config);
-    chain.follow_all(history::certificates(directory).await.iter());
+    chain.follow_all(epochs::certificates(directory).await.iter());
     if chain.latest().epoch < members.epoch {
         chain = signed::chain(config, &addresses, &context.admin_access).await;
     }

@@ -242,7 +242,7 @@ pub(crate) fn start_tasks(
         env::detach(super::peers::serve(context.clone()));
         env::detach(removal::run(context.clone(), events.clone()));
         env::detach(former_nodes::record(context.clone()));
-        env::detach(quorate_control::proofs::history::record(context.clone()));
+        env::detach(quorate_control::epochs::record(context.clone()));
         env::detach(quorate_control::organisations::agent::run(context.clone()));
     }
     env::detach(leader_regions::run(context.clone()));

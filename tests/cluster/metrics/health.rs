@@ -164,6 +164,17 @@ fn a_full_disk_is_in_the_first_line_before_any_write_has_failed() {
 }
 
 #[test]
+fn the_warning_about_a_snapshot_ends_on_an_idle_node_once_the_cause_is_gone() {
+    let cluster = Cluster::init("health-snapshot", 1).with("raft", "snapshot_threshold", 20).serving();
+    let (snapshots, away) = (cluster.data_dir(1).join("snapshots"), cluster.dir.join("away"));
+    std::fs::rename(&snapshots, &away).unwrap();
+    (0..25).for_each(|key| assert_eq!(cluster.served(1, format!("SET {key} 1")), Reply::ok()));
+    await_verdict(&cluster, None, &["Warning", "No such file"]);
+    std::fs::rename(&away, &snapshots).unwrap();
+    await_verdict(&cluster, None, &[HEALTHY]);
+}
+
+#[test]
 fn a_backup_that_fails_or_was_stopped_is_a_warning_about_the_backup() {
     let mut cluster = Cluster::init("health-backup", 1).serving();
     let (browser, to, away) = (console(&cluster), cluster.dir.join("backup"), cluster.dir.join("away"));

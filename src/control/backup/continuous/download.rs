@@ -6,7 +6,7 @@ use super::objects::{self, Checkpoint};
 use super::{Destination, Failure, Identities, Kind, damaged, failure, in_parallel};
 use quorate_core::base::{Digest, GroupId, Slot};
 use quorate_replica::snapshot_files::{format, path_of};
-use std::fs::File;
+use quorate_replica::sync::env::fs;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -32,9 +32,11 @@ pub(crate) fn download(
     digest: Option<Digest>,
     progress: &mut dyn Progress,
 ) -> Result<Option<(Checkpoint, Failure)>, Failure> {
-    std::fs::create_dir_all(directory).map_err(unwritable)?;
-    for link in chain.iter().rev().filter(|it| !file_of(directory, it).exists()) {
-        let mut file = File::create_new(file_of(directory, link)).map_err(unwritable)?;
+    if !fs::is_directory(directory) {
+        fs::create_directory(directory).map_err(unwritable)?;
+    }
+    for link in chain.iter().rev().filter(|it| !fs::exists(&file_of(directory, it))) {
+        let mut file = fs::File::create_new(&file_of(directory, link), 0o600).map_err(unwritable)?;
         let read = |part: &u64| identities.open(destination, &link.part(*part));
         let mut write = |_: &u64, (_, bytes): (_, Vec<u8>)| {
             progress.add_bytes(bytes.len());

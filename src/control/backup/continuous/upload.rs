@@ -11,7 +11,6 @@ use super::client::DestinationClient;
 use super::ledger::Stretch;
 use super::objects::{Contents, Description, LOG, NODES, Row};
 use super::shipping::{Job, Shipping};
-use crate::proofs::history;
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{Digest, level, lock};
 use quorate_replica::groups::Directory;
@@ -167,7 +166,7 @@ impl LogWorker {
             Deployment::of(directory.config(), &directory.explicit_settings(), &current.membership);
         let signers = Signers::first(&directory.latest().catalog, &current.membership).filter(|_| signs);
         let has_epochs = signs && directory.config().group.protocol.capabilities().is_byzantine();
-        let epochs = if has_epochs { history::certificates(directory).await } else { Vec::new() };
+        let epochs = if has_epochs { crate::epochs::certificates(directory).await } else { Vec::new() };
         let epochs = epochs.iter().map(|it| to_hex(it.body().bytes())).collect();
         let genesis = directory.config().genesis.clone();
         let text = serde_json::to_vec(&Description { written_ms: now_ms(), genesis, deployment, epochs })

@@ -11,6 +11,7 @@ use super::download::{download, unwritable};
 use super::objects::{self, Checkpoint, Header, MARKER_MISSING, NODES, PARTS, Row};
 use super::{Destination, Failure, Identities, Kind, Timeline, failure, in_parallel, show_time};
 use quorate_core::wire::Entry;
+use quorate_replica::sync::env::fs;
 use search::Search;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -157,8 +158,10 @@ impl Verified {
         let needing = Vec::from_iter(checkpoints.iter().filter(|it| timeline.requires_signatures(it.group)));
         progress.begin(needing.len());
         for checkpoint in needing {
-            if !checkpoint.needs(&std::mem::replace(&mut last, *checkpoint)) && directory.exists() {
-                std::fs::remove_dir_all(&directory).map_err(unwritable)?;
+            if !checkpoint.needs(&std::mem::replace(&mut last, *checkpoint)) && fs::is_directory(&directory) {
+                fs::list(&directory)
+                    .and_then(|all| all.iter().try_for_each(|it| fs::remove(it)))
+                    .map_err(unwritable)?;
             }
             let chain = (checkpoint, &timeline.chain(checkpoint)[..]);
             let unusable = match verifier.state(backup, checkpoint) {

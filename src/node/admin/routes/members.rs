@@ -76,7 +76,7 @@ pub fn show(context: &Context, request: &Request) -> Response {
 /// verify them without trusting this node.
 pub(in crate::admin) async fn certificates(context: &Context) -> Response {
     let certificates = match context.probe.groups() {
-        Some(access) => quorate_control::proofs::history::certificates(&access.directory).await,
+        Some(access) => quorate_control::epochs::certificates(&access.directory).await,
         None => context.membership.latest().certificates.clone(),
     };
     let certificates =

@@ -111,13 +111,13 @@ pub(in super::super) async fn serve(shipping: Arc<Shipping>) {
 
 /// Reads a capture to its end.
 async fn fingerprint(capture: Capture, group: GroupId) -> Option<(Checkpoint, Digest)> {
-    let (mut fingerprinting, mut head) = (Fingerprinting::default(), None);
+    let (taken_ms, mut fingerprinting, mut head) = (now_ms(), Fingerprinting::default(), None);
     while let Some(chunk) = next_chunk(group, || Ok(capture.next())).await.ok()? {
-        head = head.or_else(|| Some((now_ms(), quorate_store::id_of(&chunk).ok()?)));
+        head = head.or_else(|| quorate_store::id_of(&chunk).ok());
         fingerprinting.feed(&chunk).ok()?;
         env::yield_now().await;
     }
-    let (taken_ms, id) = head?;
+    let id = head?;
     let (slot, timestamp_ms) = (id.slot.0, id.stamp.0);
     let checkpoint = Checkpoint { group: group.0, taken_ms, slot, timestamp_ms, ..Checkpoint::default() };
     Some((checkpoint, fingerprinting.finish(group).ok()?.digest))

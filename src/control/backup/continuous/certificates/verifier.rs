@@ -250,7 +250,10 @@ impl Verifier {
             format!("too few nodes of cluster {} have signed their descriptions in the backup", self.cluster);
         let causes =
             "it is forged, of another cluster or an earlier release, or has no Byzantine-tolerant class";
-        Err(failure(Kind::CheckFailed, format!("{what}, so {causes}; {WAIVER}")))
+        Err(failure(
+            Kind::CheckFailed,
+            format!("{what}, so {causes}; check --founding or --old-config, or {WAIVER}"),
+        ))
     }
 }
 

@@ -1,5 +1,5 @@
 //! The file `epoch-certificates` in a data directory, in the format of a charter file. A replica keeps only the newest
-//! certificates, but a proof needs all since the first epoch.
+//! certificates, but proofs and continuous backups need all since the first epoch.
 
 use quorate_consensus::bft::EpochCertificate;
 use quorate_core::base::SortedMap;
