@@ -1,4 +1,4 @@
-//! [`Certificate`]: the signatures with which the members of a Byzantine-tolerant group vouch for what one of them ships.
+//! [`Certificate`]: the signatures with which the members of a Byzantine-tolerant group attest what one of them ships.
 //!
 //! The node that ships makes *claims*, and asks the other members (`collect`). Each compares them with its own replica, and
 //! signs those that hold (`signer`). More than f signatures include that of a correct node. A restore learns the members and
@@ -22,7 +22,7 @@ use quorate_core::wire::members::Membership;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// So many claims fit into one message between nodes, and into the bits of [`Voucher::claims`].
+/// So many claims fit into one message between nodes, and into the bits of [`Attestation::claims`].
 const CLAIMS_MAX: usize = 64;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -38,7 +38,7 @@ pub(crate) enum Claim {
 
 /// One node's signature of some claims of a sheet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Voucher {
+struct Attestation {
     node: u8,
     /// One bit for each claim.
     claims: u64,
@@ -48,7 +48,7 @@ struct Voucher {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Sheet {
     claims: Vec<Claim>,
-    vouchers: Vec<Voucher>,
+    vouchers: Vec<Attestation>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ pub(crate) struct Certificate {
     sheets: Vec<Sheet>,
 }
 
-/// The members that can vouch for a group.
+/// The members whose signatures count for a group.
 pub(crate) struct Signers {
     catalog: Arc<Catalog>,
     epoch: u64,
@@ -154,7 +154,7 @@ impl Signers {
     }
 }
 
-/// Counts the valid vouchers of a sheet, and verifies each only once for each key.
+/// Counts the valid signatures of a sheet, and verifies each only once for each key.
 struct Tally {
     cluster: ClusterId,
     sheet: Sheet,
@@ -198,6 +198,10 @@ impl Tally {
         // During a rotation, a node signs with both its keys.
         let signatures =
             signatures.into_iter().take(2).filter(|it| claims != 0 && parse_signature(it).is_some());
-        self.sheet.vouchers.extend(signatures.map(|signature| Voucher { node: node.0, claims, signature }));
+        self.sheet.vouchers.extend(signatures.map(|signature| Attestation {
+            node: node.0,
+            claims,
+            signature,
+        }));
     }
 }

@@ -97,13 +97,13 @@ fn edited_entries_are_refused() {
 }
 
 #[test]
-fn one_node_cannot_vouch_alone_however_often_it_signs() {
+fn one_node_cannot_certify_alone_however_often_it_signs() {
     for folder in [objects::LOG, objects::CHECKPOINTS] {
         let backup = forged(folder, |_, contents, _| {
             for sheet in contents.certificate.iter_mut().flat_map(|it| &mut it.sheets) {
                 let own = sheet.vouchers[0].clone();
                 sheet.vouchers = [own.node, own.node, own.node % 4 + 1]
-                    .map(|node| super::Voucher { node, ..own.clone() })
+                    .map(|node| super::Attestation { node, ..own.clone() })
                     .into();
             }
         });
